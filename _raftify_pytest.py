@@ -5,8 +5,6 @@ imports only when a test asks for a cluster. It needs no other plugin: whichever
 project's `async def` tests, the clusters run and end on the event loop of the test.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Builds the cdylib (cargo), the header's declarations (cffi), and one wheel per platform for every Python 3."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import shutil

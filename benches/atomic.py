@@ -4,8 +4,6 @@ The first table has whole calls on a real node, which is in this process. The se
 entry, without the engine and the caller, which add the same time to both classes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import statistics

@@ -9,8 +9,6 @@ that thread for each proposal, and `waits` says how often it slept. Both include
 work and that of its state machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json
@@ -24,7 +22,6 @@ from dataclasses import dataclass
 from functools import partial
 from operator import itemgetter
 from pathlib import Path
-from typing import TypeVar
 
 from builds import require_optimised_build
 from cluster import DATA, build, free_ports
@@ -40,8 +37,6 @@ MANY = 64
 #: The number of log entries that a node replays. It applies them as a follower applies the
 #: proposals of others.
 REPLAYED = 200_000
-
-S = TypeVar("S")
 
 
 @dataclass(frozen=True)
@@ -138,7 +133,7 @@ def directory() -> Iterator[Path]:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def node(store: S, path: Path) -> Raft[S]:
+def node[S](store: S, path: Path) -> Raft[S]:
     own = {1: f"127.0.0.1:{free_ports(1)[0]}"}
     # The node takes no snapshots; stress/half_load.py measures those.
     return Raft.build(1, own[1], store, Config(log_dir=str(path), snapshot_entries=0, snapshot_bytes=0), own)

@@ -1,7 +1,5 @@
 """Keeps the benchmarks from measuring a development build."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

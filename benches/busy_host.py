@@ -4,8 +4,6 @@ A thread that gives up the GIL waits for one switch interval to get it back. So 
 interval, counts its waits. Use a quiet Linux machine with at least two cores, because other load lowers the counts.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

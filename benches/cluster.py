@@ -1,8 +1,6 @@
 """Bench nodes as processes of this machine: starts, asks, watches and kills them. This module knows
 the protocol of README.md and nothing of what is measured."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import json

@@ -4,8 +4,6 @@ Each class runs on three processes. The calls are made on the leader, so its tim
 take turns, and only the ratios of their CPU times are compared with the goals, because other load disturbs those least.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -5,8 +5,6 @@ unique, and its values are random. The calls take turns between the tables, and 
 `BENCH_ORDERS` sets another number of orders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import hashlib

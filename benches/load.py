@@ -1,8 +1,6 @@
 """The driver's side of the bench protocol (README.md): it reads commands from stdin, keeps
 proposals in flight, and reports the figures."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

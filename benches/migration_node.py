@@ -4,7 +4,7 @@ import asyncio
 import sys
 import time
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Annotated
 
 from raftify_ffi import Config, Raft, Replicated, Since, Table, command, on_activation, query
@@ -39,7 +39,7 @@ class Base(Replicated):
 
     @command
     def book(self, count: int) -> int:
-        now = datetime.fromtimestamp(self.raft.now, timezone.utc)
+        now = datetime.fromtimestamp(self.raft.now, UTC)
         for _ in range(count):
             number = len(self.bookings)
             self.bookings[number] = Booking(f"guest-{number}", now, [number % 100])

@@ -1,7 +1,5 @@
 """`make bench-migrations`: how long an activation pauses writes and event loops, on three nodes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -3,8 +3,6 @@
 One node runs in this process, with 64 calls in flight. The exit status is 1 if a call with models misses the goal.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import dataclasses
@@ -15,7 +13,7 @@ import tempfile
 import time
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import UUID
 
 import orders
@@ -26,8 +24,6 @@ from raftify_ffi import Config, Raft, Replicated, Table, command, query
 #: The most CPU time for a call with models, relative to that with dataclasses.
 GOAL = 2.0
 INFLIGHT = 64
-
-T = TypeVar("T")
 
 
 class Line(BaseModel):
@@ -45,7 +41,7 @@ class Order(BaseModel):
     note: str | None = None
 
 
-class Shop(Replicated, Generic[T]):
+class Shop[T](Replicated):
     orders: dict[int, T]
     table: Table[int, T]
 

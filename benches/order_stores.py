@@ -1,7 +1,5 @@
 """Replicated classes that store orders, and their workloads."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Awaitable, Callable

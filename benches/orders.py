@@ -1,11 +1,9 @@
 """The record that `records.py` measures. `peers/go/hashicorp/orders.go` has the same one in Go."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
 from uuid import UUID
@@ -37,7 +35,7 @@ ORDER = Order(
     id=UUID("6f1c2a9e-4b7d-4e35-9a80-3d5c7e1f2b64"),
     customer="customer-7",
     state=State.OPEN,
-    placed=datetime(2027, 1, 2, tzinfo=timezone.utc),
+    placed=datetime(2027, 1, 2, tzinfo=UTC),
     lines=[Line(f"item-{number}", number, Decimal("19.99")) for number in range(3)],
 )
 

@@ -7,8 +7,6 @@ For each cell, the newest measurement of a driver counts, or the median of all w
 same figures make the same files.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

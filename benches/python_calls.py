@@ -3,8 +3,6 @@
 Python calls are most of the cost of these operations, and their number varies far less than the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

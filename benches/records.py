@@ -1,7 +1,5 @@
 """`make bench BENCH=--records`: commands that store an order, and queries that return it."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import statistics

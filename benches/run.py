@@ -14,8 +14,6 @@ range. CPU time, context switches and disk flushes are totals for all nodes, per
 figures vary with the disk and the day, so compare the ratios.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import statistics

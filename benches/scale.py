@@ -7,8 +7,6 @@ The drivers are the same as in run.py. One dimension is swept at a time, from a 
 256 in flight. Each point uses a new cluster in a fresh directory.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

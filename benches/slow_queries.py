@@ -3,8 +3,6 @@
 The limits are worth keeping as long as they shorten the times in the last three columns, and finish as many queries.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """One client of sql_writes.py. For each workload that it reads from stdin, it prints the latencies of one window."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

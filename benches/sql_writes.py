@@ -3,8 +3,6 @@
 With BENCH_OLDER_PYTHON, it also measures the release that this Python has. CPU time is that of the whole machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

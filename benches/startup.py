@@ -4,8 +4,6 @@ The commands take turns against one node of `raftify_cli serve`, whose own time 
 not counted either, lets Python cache its bytecode.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

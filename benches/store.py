@@ -1,7 +1,5 @@
 """The replicated map as state machines of raftify_ffi."""
 
-from __future__ import annotations
-
 from load import Map
 
 from raftify_ffi import Replicated, command, query

@@ -1,8 +1,6 @@
 """Clusters that run at the same time and take turns in short windows. So other work on the machine
 slows all of them alike."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket
@@ -78,7 +76,7 @@ def free_pairs(count: int) -> list[int]:
         with socket.socket() as following:
             try:
                 following.bind(("127.0.0.1", port + 1))
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
         if all(abs(port - other) > 1 for other in found):
             found.append(port)

@@ -32,8 +32,6 @@ Modules with a leading underscore are internal. Importing the package starts no 
 file.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from ._errors import (

@@ -4,8 +4,6 @@ Run by setup.py (`cffi_modules`) and, for work in the source tree, as a script: 
 anything of the package, which cannot be imported before `_native.py` exists.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

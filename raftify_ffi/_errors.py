@@ -3,27 +3,21 @@
 Every error can be pickled. As with any exception, that drops `__cause__`.
 """
 
-from __future__ import annotations
-
-import asyncio
 import json
 import pickle
-import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from ._util.canonical import ordered
 from ._util.key_text import has_credential, without_credentials, without_key_text
 
-E = TypeVar("E", bound="RaftError")
-
 _CLASS_BY_CODE: Final[dict[int, type[RaftError]]] = {}
 
 
-def _status(code: int) -> Callable[[type[E]], type[E]]:
+def _status[E: RaftError](code: int) -> Callable[[type[E]], type[E]]:
     """Declares the class to raise for a status code of the native library (`RAFTIFY_ERR_*`)."""
 
     def register(kind: type[E]) -> type[E]:
@@ -90,7 +84,7 @@ def _picklable(value: object) -> object:
     return value
 
 
-def _unpickle(kind: type[E], message: str, state: dict[str, Any]) -> E:
+def _unpickle[E: RaftError](kind: type[E], message: str, state: dict[str, Any]) -> E:
     """Builds an error without calling `__init__`, whose parameters a subclass may have changed."""
     error = kind.__new__(kind)
     error.args = (message,)
@@ -165,17 +159,9 @@ class LeadershipLost(RaftError):
         super().__init__(message, committed=committed, **facts)
 
 
-if sys.version_info >= (3, 11):
-
-    @_status(-8)
-    class RaftTimeout(RaftError, TimeoutError):
-        """The call's deadline passed. `committed` says whether the command took effect."""
-
-else:  # on Python 3.10 `asyncio.TimeoutError` is a class of its own
-
-    @_status(-8)
-    class RaftTimeout(RaftError, TimeoutError, asyncio.TimeoutError):
-        """The call's deadline passed. `committed` says whether the command took effect."""
+@_status(-8)
+class RaftTimeout(RaftError, TimeoutError):
+    """The call's deadline passed. `committed` says whether the command took effect."""
 
 
 class OverloadTimeout(Overloaded, RaftTimeout):
@@ -323,7 +309,7 @@ class Refused(ApplyError):
     def _set_line_if_it_fits(self, facts: dict[str, Any]) -> bool:
         try:
             line = msgspec.json.encode(ordered(facts)).decode()
-        except (TypeError, ValueError, OverflowError, RecursionError):
+        except TypeError, ValueError, OverflowError, RecursionError:
             return False
         if len(line) > _MAX_DETAILS_CHARS:
             return False
@@ -394,7 +380,7 @@ def apply_error(text: str, **facts: Any) -> ApplyError:
             told = msgspec.json.decode(line)
             refused = Refused(head[len("Refused: ") :], code=told.get("code"), data=told.get("data"), **facts)
             return (_as_subclass(refused, line) if "classes" in told else refused).of_the_library()
-        except (AttributeError, TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+        except AttributeError, TypeError, ValueError, RecursionError, msgspec.MsgspecError:
             pass  # the exception was of another class with the same name
     return ApplyError(text, **facts)
 
@@ -555,7 +541,7 @@ def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:
     else:
         try:
             read: Any = json.loads(source)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             read = None
         facts = read if isinstance(read, dict) else {"message": repr(source)}
     code = facts.get("code")
@@ -575,7 +561,7 @@ def error_from_json(source: str | bytes | Mapping[str, Any]) -> RaftError:
     )
 
 
-def plain_copy(error: E) -> E:
+def plain_copy[E: RaftError](error: E) -> E:
     """Returns a copy of the error for another caller, because one exception object must not be
     raised in two tasks at once."""
     copy = _unpickle(type(error), error.message, error.__dict__)

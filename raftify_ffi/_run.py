@@ -1,11 +1,9 @@
 """`run`: runs a process that consists of one node, from startup to shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ._errors import InvalidArgument, InvalidConfig, MachineFailed, RaftError, Removed
 from ._ffi.logs import NodeLog, raft_log, shown_on_stderr
@@ -21,13 +19,11 @@ from ._node.signals import EndSignals
 from ._node.wait_reason import awaited
 from ._util.escape import escape
 
-S = TypeVar("S")
-
 #: The interval between checks of what the node is waiting for, in seconds.
 _POLL_INTERVAL_S: Final = 1.0
 
 
-def run(
+def run[S](
     store: S,
     *,
     nodes: Mapping[int, str] | None = None,
@@ -88,7 +84,7 @@ def _refuse_inside_loop() -> None:
     )
 
 
-def _built(store: S, nodes: Mapping[int, str] | None, node_id: int, config: Config | None) -> tuple[Raft[S], Peers]:
+def _built[S](store: S, nodes: Mapping[int, str] | None, node_id: int, config: Config | None) -> tuple[Raft[S], Peers]:
     """Builds the node without starting it. Returns it with the addresses of all nodes."""
     try:
         members = checked_peers(nodes if nodes is not None else getattr(config, "initial_peers", None))
@@ -122,7 +118,7 @@ def _tell(raft: Raft[Any], text: str, *, urgent: bool = False) -> None:
     log("%s", text, extra={"node_id": raft.node_id})
 
 
-async def _serve(
+async def _serve[S](
     raft: Raft[S],
     nodes: Peers,
     main: Callable[[Raft[S]], Awaitable[object]] | None,
@@ -173,7 +169,7 @@ async def _serve(
             await port.close()
 
 
-async def _serve_started(
+async def _serve_started[S](
     raft: Raft[S],
     nodes: Peers,
     main: Callable[[Raft[S]], Awaitable[object]] | None,
@@ -222,7 +218,7 @@ async def _tell_unknown_name(raft: Raft[Any]) -> None:
     host, _, port = (raft.config.listen_addr or raft.addr).rpartition(":")
     try:
         await asyncio.get_running_loop().getaddrinfo(host.strip("[]"), int(port))
-    except (OSError, UnicodeError):  # UnicodeError means a malformed host name
+    except OSError, UnicodeError:  # UnicodeError means a malformed host name
         text = f"node {raft.node_id} is waiting for its own host name, {host}, to resolve; check the spelling and DNS"
         _tell(raft, text, urgent=True)
 
@@ -242,7 +238,7 @@ async def _tell_removal(raft: Raft[Any]) -> None:
         pass  # `run` reports why the node stopped
 
 
-async def _beside(
+async def _beside[S](
     raft: Raft[S], nodes: Peers, main: Callable[[Raft[S]], Awaitable[object]] | None
 ) -> BaseException | None:
     """Waits until the node is ready, and runs `main`. An exception from `main` is returned instead of raised, because a

@@ -1,7 +1,5 @@
 """Shared fixtures, and the isolation of tests: each test ends, and fails if it leaves something behind."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import faulthandler

@@ -3,8 +3,6 @@
 Tests, comments, docstrings and blank lines do not count, and neither does the generated C header.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

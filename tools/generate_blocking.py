@@ -5,8 +5,6 @@ generated: one method for each public `async def` that is neither inherited nor 
 gets the signature and the summary of the async method, and calls it through `self._run` (see `_runner`).
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

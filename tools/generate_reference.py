@@ -14,8 +14,6 @@ in the source.
 The site's hook also loads this file, in an environment without the package, so import the package only in functions.
 """
 
-from __future__ import annotations
-
 import ast
 import enum
 import inspect

@@ -4,13 +4,8 @@ pip could read them itself, but it rejects a project directory when it checks ha
 """
 
 import argparse
-import sys
+import tomllib
 from pathlib import Path
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 
 def main() -> None:

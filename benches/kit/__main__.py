@@ -10,8 +10,6 @@ before it answers. The figures are those of `make bench`, for each use of the se
 If BENCH_OLDER_PYTHON names a Python that has another release of raftify_ffi, the workloads with a rate also run on that release.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -1,7 +1,5 @@
 """The application that celery_tasks.py measures. Its workers take the URL from the environment."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

@@ -1,7 +1,5 @@
 """The `celery` workload: a prefork worker with two processes runs empty tasks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

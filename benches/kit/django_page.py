@@ -1,7 +1,5 @@
 """The `django` workload: a page with 20 small queries, on SQLite, on PostgreSQL, and on three nodes of ours."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import statistics

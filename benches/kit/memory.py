@@ -1,7 +1,5 @@
 """The `memory` workload: the resident memory that `raftify_cli serve` needs for each of many small items."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import subprocess

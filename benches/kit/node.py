@@ -1,8 +1,6 @@
 """A node of a cluster that one workload has for itself. Its state is an SQLite database, or a plain store of
 bytes."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 A call's round trips are its fastest time with the delay, minus its fastest time without it, divided by the delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

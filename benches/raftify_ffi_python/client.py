@@ -1,7 +1,5 @@
 """A client's program of the bench protocol: it proposes to a cluster of which it is no member."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

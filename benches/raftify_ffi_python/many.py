@@ -1,8 +1,6 @@
 """Many nodes of many clusters in one process and one event loop. Prints their figures as one line
 of JSON."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

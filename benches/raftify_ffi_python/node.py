@@ -1,8 +1,6 @@
 """One node of the bench protocol: raftify_ffi with its default settings, driven from the program's
 own event loop."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -5,8 +5,6 @@ make bench-stress BENCH="[--cases PATTERNS] [--secs N] [--jobs N] overload|slow_
 make bench-stress BENCH="[--election-timeout SECONDS] [--kills N] silent_leader"
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Callable

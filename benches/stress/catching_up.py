@@ -1,8 +1,6 @@
 """A member comes back after a while, and gets the entries that it lacks from the leader's log.
 (`snapshot_bytes` limits the log that is kept, too.)"""
 
-from __future__ import annotations
-
 import time
 
 from cluster import Cluster, build, settings

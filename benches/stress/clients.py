@@ -1,7 +1,5 @@
 """Checks that many concurrent client processes are served fairly, even while some of them are paused."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

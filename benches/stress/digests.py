@@ -2,8 +2,6 @@
 and the share of a core that it takes from a node. `BENCH_SHAPES` selects shapes, as for `snapshots`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import tempfile

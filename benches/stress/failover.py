@@ -4,8 +4,6 @@ raftify_ffi and etcd both run with their default settings. The etcd clusters mos
 Ours run afterwards, one at a time.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

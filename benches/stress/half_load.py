@@ -5,8 +5,6 @@ Proposals are due at fixed times, whether or not earlier ones have been answered
 proposal's latency is measured from the time that it was due.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs each cell of the matrix of healthy clusters on this build and on an older one. README.md defines the figures."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Three idle nodes: processor time and memory of each."""
 
-from __future__ import annotations
-
 import time
 
 from cluster import Cluster, build

@@ -1,8 +1,6 @@
 """A hundred nodes in one process on one runtime: the time in which they start and stop, and what
 they cost."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

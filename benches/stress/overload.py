@@ -1,7 +1,5 @@
 """Offers a cluster a multiple of its capacity, and then half of it. README.md defines the figures."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

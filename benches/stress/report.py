@@ -1,8 +1,6 @@
 """Figures: each is a line on the screen, beside its goal, and a line of JSON in a file. A missed
 goal is printed, and does not fail the run."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 raftify_ffi and etcd run one after the other, with their default settings.
 """
 
-from __future__ import annotations
-
 import shutil
 import statistics
 import sys

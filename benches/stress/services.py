@@ -1,7 +1,5 @@
 """Clusters of raftify_ffi and of etcd behind one interface, for the scenarios that compare them."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import http.client
@@ -203,7 +201,7 @@ class Etcd(Service):
             connection.sock.settimeout(timeout)
             response = connection.getresponse()
             reply = response.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             connection.close()
             return None
         self._connections[key] = connection

@@ -3,8 +3,6 @@
 Unlike in `failover`, the leader's connections stay open, so only the election timeout reveals the failure.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import signal

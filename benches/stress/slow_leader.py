@@ -1,7 +1,5 @@
 """Makes the leader slow, and measures the share of their writes that clients have 10 s later."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

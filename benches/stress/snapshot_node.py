@@ -3,8 +3,6 @@
 python -m stress.snapshot_node measure|restart|drift|serve SHAPE ENTRIES DIR ID ADDRS
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

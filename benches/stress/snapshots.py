@@ -4,8 +4,6 @@ event loop in CPU time, the slowest call, peak memory, and the memory after a re
 `BENCH_SHAPES="set,kit queue"` selects shapes. The name of the run with clients is `three nodes`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

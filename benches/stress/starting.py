@@ -1,8 +1,6 @@
 """Nodes start with a long log that no snapshot shortens. Measured is the time until they listen,
 until they vote, and until everything is applied again."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,6 +1,6 @@
 """The models of the API, and the datastore that holds them."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import islice
 from typing import Literal
@@ -44,7 +44,7 @@ class Shop(Datastore):
 
     @command
     def place(self, new: NewOrder) -> Order:
-        order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(timezone.utc)))
+        order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(UTC)))
         if order.id in self.orders:
             raise Refused(f"order {order.id} already exists", code="conflict")
         self.orders[order.id] = order

@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Annotated, TypeVar
+from typing import Annotated
 from uuid import uuid4
 
 from msgspec import Meta
@@ -23,7 +23,6 @@ from msgspec import Meta
 from raftify_ffi import Config, RaftError, RaftServiceClient, RaftTimeout, Replicated, command, run
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
-T = TypeVar("T")
 
 
 class Locks(Replicated):
@@ -53,7 +52,7 @@ class Locks(Replicated):
             self.queues.pop(name, None)
 
 
-async def locked(client: RaftServiceClient, name: str, work: Callable[[int], Awaitable[T]], ttl: float = 10.0) -> T:
+async def locked[T](client: RaftServiceClient, name: str, work: Callable[[int], Awaitable[T]], ttl: float = 10.0) -> T:
     """Waits for the lock, and returns what `work(token)` returns. If the lock is lost, cancels the work and raises
     `TimeoutError`."""
     owner = uuid4().hex  # unique per attempt, so that no process inherits a dead holder's lock

@@ -1,17 +1,10 @@
 """Reads `cluster.toml`: the initial members."""
 
-from __future__ import annotations
-
-import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
 from raftify_ffi import InitialRole, Peer, Peers
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 
 class WrongUse(Exception):

@@ -9,8 +9,6 @@ A fourth joins it:
     python main.py --raft-addr 127.0.0.1:7004 --peer-addr 127.0.0.1:7001 --web-server 127.0.0.1:8004
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

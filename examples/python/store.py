@@ -1,7 +1,5 @@
 """The replicated state of the example: a dictionary of strings, and the one command that changes it."""
 
-from __future__ import annotations
-
 import json
 
 

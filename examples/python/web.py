@@ -3,8 +3,6 @@
 It has no authentication, and `GET /put` modifies data, so bind it to localhost only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

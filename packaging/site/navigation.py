@@ -1,7 +1,5 @@
 """MkDocs hook: orders pages in the navigation and in search results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from posixpath import dirname

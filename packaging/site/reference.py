@@ -1,7 +1,5 @@
 """MkDocs hook: expands the API reference, and fails the build if a public Python name is missing from it."""
 
-from __future__ import annotations
-
 import logging
 import re
 import runpy

@@ -5,8 +5,6 @@ links are followed too. Source files are shown as code, and a directory as its R
 file or heading therefore fails the strict build like any other broken link.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

@@ -22,8 +22,6 @@ Invariants:
   other code runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import operator

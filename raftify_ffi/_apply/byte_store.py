@@ -1,7 +1,5 @@
 """Adapts an application's own store (`StateMachine`) to the `Store` interface, and validates it before a node starts."""
 
-from __future__ import annotations
-
 import builtins
 import dis
 import functools
@@ -255,7 +253,7 @@ def takes_applied(apply: Callable[..., Any]) -> bool:
     with `*args` would be given an argument that the wrapped function does not expect."""
     try:
         parameters = introspect.signature(apply).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
     return len(positional) >= 2
@@ -269,7 +267,7 @@ def _check_call(store: object, name: str, method: Callable[..., Any] | None, arg
         return
     try:
         signature = introspect.signature(method)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return  # a function written in C may have no signature to check
     try:
         signature.bind(*arguments)

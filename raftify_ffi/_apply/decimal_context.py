@@ -3,8 +3,6 @@
 A later change by the host happens in one process, so it must not affect the store's results.
 """
 
-from __future__ import annotations
-
 import decimal
 from contextvars import Context, copy_context
 

@@ -4,8 +4,6 @@ A slice reports one hash per field or table. It keeps its entries, so that it ca
 nodes turn out to differ.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Asks a node's store for the digest of a slice of its state, and passes it to the library (S25, state digests)."""
 
-from __future__ import annotations
-
 import time
 
 from .._ffi.digest import NativeDigest

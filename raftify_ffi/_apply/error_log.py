@@ -4,8 +4,6 @@ Such an exception is the reply to the proposer, not a node fault. So only the fi
 once a minute. At DEBUG level, each one is logged with its traceback. `traceback_log.py` warns of the first from each place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds where a store has raised an unexpected exception. Nodes, `check` and `rehearse` warn once for each place."""
 
-from __future__ import annotations
-
 import functools
 import linecache
 import traceback

@@ -1,7 +1,5 @@
 """Remembers which queries of a replicated class are fast enough for the event loop. It has no I/O and no clock."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .query import Query

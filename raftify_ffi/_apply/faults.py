@@ -11,8 +11,6 @@ wrapped. So is one that the host process causes (`host_faults.py`). If either a 
 it, the exception is doubtful.
 """
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import enum

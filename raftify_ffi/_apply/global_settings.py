@@ -9,8 +9,6 @@ makes it during a command, the error becomes an outcome, which the nodes compare
 mistake would stop every node, and again at every start.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import operator

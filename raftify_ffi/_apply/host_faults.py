@@ -8,8 +8,6 @@ Python gives most of these errors no type of their own, so this module compares 
 that Python itself has raised. Otherwise a client could stop every node through `raise RuntimeError(argument)`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

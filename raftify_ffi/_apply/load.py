@@ -1,7 +1,5 @@
 """Slows background work down while a node is busy with commands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: A node that applies more entries than this per second is busy.

@@ -1,7 +1,5 @@
 """Starts the queries of a byte store or of SQL on the event loop, and yields to other tasks after 5 ms."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """Passes commands and snapshots to a store that has no node, as a node would."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Iterable, Iterator
 

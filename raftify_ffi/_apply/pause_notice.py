@@ -1,7 +1,5 @@
 """Tells clients to use another member while a snapshot, restore or activation blocks commands here (S30)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Serves the prepare step (S27): passes a batch of unlogged commands to the store, and packs its verdicts."""
 
-from __future__ import annotations
-
 import inspect
 import struct
 from collections.abc import Callable, Sequence

@@ -10,8 +10,6 @@ Invariants:
 - A query that cannot start immediately waits in a `QueryQueue`. If that skips it, its caller gets `Overloaded`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from abc import ABC, abstractmethod

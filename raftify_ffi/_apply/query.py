@@ -1,7 +1,5 @@
 """`Query`: one run of a replicated class's query, which a worker thread and the event loop share."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -7,21 +7,18 @@
 - A query that has used all of its wait is skipped, unless a pause of the store explains the delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections import deque
 from collections.abc import Callable, Reversible
 from contextvars import Context
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .query_ticket import Ticket
 
-T = TypeVar("T")
 #: Queries that have arrived together, and share a ticket.
-Group = tuple[Ticket, list[T]]
+type Group[T] = tuple[Ticket, list[T]]
 
 #: The time that waiting reruns earn for each second of calls.
 _RERUN_RATIO: Final = 0.25
@@ -32,7 +29,7 @@ _MIN_USAGE_S: Final = 0.001
 _MIN_LATE_CHECK_INTERVAL_S: Final = 0.01
 
 
-class _Lane(Generic[T]):
+class _Lane[T]:
     """One caller's calls, or its reruns."""
 
     def __init__(self) -> None:
@@ -50,7 +47,7 @@ class _Lane(Generic[T]):
         return recent or yielded
 
 
-class QueryQueue(Generic[T]):
+class QueryQueue[T]:
     """Orders waiting queries, and skips the late ones. Used on one event loop only."""
 
     def __init__(self, is_waiting: Callable[[T], bool]) -> None:

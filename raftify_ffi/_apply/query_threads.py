@@ -17,8 +17,6 @@ running, its result is discarded.
 Invariant: every result reflects the state at a single index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

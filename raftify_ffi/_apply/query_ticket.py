@@ -1,7 +1,5 @@
 """Who is asking a query, and how long it may wait (S46, queries under overload). Times are from `time.monotonic()`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,18 +1,14 @@
 """Sends a store's replies to the library's requests."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
-from typing import Final, ParamSpec
+from typing import Final
 
 from .._errors import RaftError
 from .._ffi.digest import NativeDigest
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
 from .._util.blame import blamed_row
-
-P = ParamSpec("P")
 
 #: The header of an outcome for `NativeNode.apply_done`: index, failed, len. The payload follows.
 OUTCOME: Final = struct.Struct("<QII")
@@ -110,7 +106,7 @@ class Replies:
     def restore_done(self, request: int) -> None:
         self._send(self._node.restore_done, request)
 
-    def _send(self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> bool:
+    def _send[**P](self, method: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> bool:
         """Returns whether the library has taken the reply. The replies to every batch inline this, to save a call."""
         try:
             method(*args, **kwargs)

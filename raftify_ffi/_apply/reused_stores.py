@@ -4,8 +4,6 @@ The first node takes a snapshot of the object, and each later one restores it. R
 would lose data if the application has reset the object itself. An object that cannot be reset is rejected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque

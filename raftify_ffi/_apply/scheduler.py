@@ -8,8 +8,6 @@ Invariants:
 - After queries have delayed the applier, it gets as much time before further slow ones start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -3,8 +3,6 @@
 Disk I/O runs on worker threads. The store's iterators run on the home loop, like the rest of the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator

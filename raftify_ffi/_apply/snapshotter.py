@@ -4,8 +4,6 @@
 task then writes the bytes while commands resume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Callable

@@ -5,8 +5,6 @@ through names, attributes and small collections. It leaves out installed package
 because data may differ from node to node.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Container, Iterable, Iterator

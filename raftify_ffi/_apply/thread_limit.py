@@ -7,8 +7,6 @@ The limit is an estimate from the last slow query. If it is too high, the node i
 too low, each further thread starts `_MAX_DELAY_S` late.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: A query that has run for this long no longer keeps others from using the remaining threads.

@@ -1,7 +1,5 @@
 """Passes the library's queries for a replicated class to its threads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import copy_context

@@ -4,8 +4,6 @@ A client only gets the exception's type and message, so nothing else names the l
 ordinary exceptions on purpose, so each place is logged once, and only a few places a minute.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Follows a cluster's committed log into an archive."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -135,7 +133,7 @@ class Archiver:
         await self._stopping.wait()
         try:
             await within_seconds(self._stop_timeout, self.catch_up())
-        except asyncio.TimeoutError:
+        except TimeoutError:
             failures = (f"{action} failed: {failure.error}" for action, failure in self.retries.failing.items())
             reason = next(failures, self.problem or "the cluster or the destination did not answer in time")
             raise StorageError(

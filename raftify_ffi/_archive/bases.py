@@ -1,7 +1,5 @@
 """Decides when a period needs a base backup, and takes it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Reads an archive: its periods, their objects, and the times that they can restore."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """Asks the readers' catalog what can be restored. The archiver reports nothing else."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

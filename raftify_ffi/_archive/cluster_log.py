@@ -1,7 +1,5 @@
 """The archiver's connection to its cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Sequence

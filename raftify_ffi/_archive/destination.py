@@ -1,10 +1,8 @@
 """The interface to the storage that holds an archive."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from .._errors import StorageError
 from .._util.backoff import Backoff
@@ -12,7 +10,6 @@ from .._util.backoff import Backoff
 #: The number of bytes in which large objects are read and written.
 PIECE_BYTES: Final = 1 << 20
 
-T = TypeVar("T")
 
 #: How long a read may fail without making progress.
 _PATIENCE_S: Final = 600.0
@@ -80,7 +77,7 @@ class Patient:
     def delete(self, keys: Iterable[str]) -> None:
         self.inner.delete(keys)
 
-    def _resuming(self, read_rest: Callable[[], Iterable[T]]) -> Iterator[T]:
+    def _resuming[T](self, read_rest: Callable[[], Iterable[T]]) -> Iterator[T]:
         failed_at: float | None = None
         retries = 0
         while True:

@@ -4,8 +4,6 @@ After anything unexpected, the period ends, and the follower does what it does a
 it ends, and compares that end with the cluster's log.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The keys of an archive's objects. They are its only index, so each has the facts that a reader needs to choose it."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable

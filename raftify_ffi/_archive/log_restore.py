@@ -1,7 +1,5 @@
 """Creates the directories of a new cluster from a backup and the archived entries that follow it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor

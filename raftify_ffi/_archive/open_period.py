@@ -1,7 +1,5 @@
 """The archiver's progress in the period that it is writing."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

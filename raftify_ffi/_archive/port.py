@@ -1,7 +1,5 @@
 """The archiver's monitoring port: metrics and probes."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Final

@@ -1,7 +1,5 @@
 """Deletes the objects that no time within the retention period needs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import takewhile

@@ -1,13 +1,11 @@
 """Decides which failures end the archiver, and retries the others."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from .._errors import (
     DiskFull,
@@ -22,8 +20,6 @@ from .._errors import (
 from .._ffi.logs import raft_log
 from .._util.backoff import Backoff
 from .._util.cancel_scope import within_seconds
-
-T = TypeVar("T")
 
 _LOG_INTERVAL_S: Final = 60.0
 
@@ -46,7 +42,7 @@ class Retries:
         #: Until an upload has succeeded, errors that point to a wrong setting end the archiver.
         self.has_uploaded = False
 
-    async def run(self, action: str, attempt: Callable[[], Awaitable[T]], *, longest_pause: float = 10.0) -> T:
+    async def run[T](self, action: str, attempt: Callable[[], Awaitable[T]], *, longest_pause: float = 10.0) -> T:
         """Returns the result of the first attempt that succeeds. `action` names it in the log."""
         backoff = Backoff(self._first_pause, longest_pause)
         retries, logged_at = 0, -math.inf

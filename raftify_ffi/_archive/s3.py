@@ -4,8 +4,6 @@ The errors of obstore quote URLs and the server's replies, which can contain key
 never passed on: a message has only the parts that `_reason` recognises, without anything that looks like a key.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

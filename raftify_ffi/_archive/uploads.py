@@ -1,7 +1,5 @@
 """The queue between reading the log and uploading it. Uploads keep their order, so a period never has a hole."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

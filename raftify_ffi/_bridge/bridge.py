@@ -16,8 +16,6 @@ Invariants:
   bridge down, on whichever comes first: the last user leaves, the event loop is found closed, or the process exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import warnings
@@ -26,7 +24,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from .._errors import Closed, Forked, RaftError
 from .._ffi.constants import EVENT_COMPLETION
@@ -40,8 +38,6 @@ from .routing import Source, Sources
 
 if TYPE_CHECKING:
     from .open_node import Opening
-
-T = TypeVar("T")
 
 
 class Bridge:
@@ -177,7 +173,7 @@ class Bridge:
             start_daemon(self.reap, "raftify-call")
         return not self.closed or self._others.are_waiting()
 
-    async def at_home(self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
+    async def at_home[T](self, work: Coroutine[Any, Any, T], seconds: float | None = None) -> T:
         """Runs `work` on this bridge's event loop on behalf of another loop; see `OtherLoops.run_at_home`."""
         try:
             self.check()

@@ -13,8 +13,6 @@ Invariants:
   fail its pending requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 from _thread import RLock
 from bisect import bisect_left, bisect_right, insort

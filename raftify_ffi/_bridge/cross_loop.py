@@ -8,17 +8,13 @@ its own calls. When a deadline passes, it pings the home loop. If the ping goes 
 Otherwise the call keeps waiting for the library's reply.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from .._errors import Closed, RaftTimeout
 from .._util.threads import resolve, tell
-
-T = TypeVar("T")
 
 #: The interval, in seconds, at which a calling loop checks its calls and whether the home loop is still open.
 _POLL_INTERVAL_S: Final = 0.5
@@ -120,7 +116,7 @@ class OtherLoop:
         self._asked = None
 
 
-class HomeLoopCall(Generic[T]):
+class HomeLoopCall[T]:
     """A coroutine that runs on the home loop on behalf of a task on another event loop."""
 
     def __init__(self, work: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop) -> None:
@@ -194,7 +190,7 @@ class OtherLoops:
         other_loop = self._loops[loop] = OtherLoop(loop, self._home, self._look)
         return other_loop
 
-    async def run_at_home(self, work: Coroutine[Any, Any, T], seconds: float | None) -> T:
+    async def run_at_home[T](self, work: Coroutine[Any, Any, T], seconds: float | None) -> T:
         """Runs `work` on the home loop, and returns its result or raises its exception.
 
         `work` must finish within `seconds` and must have no side effects.

@@ -1,7 +1,5 @@
 """The native call that starts a node. It reads the data directory, so it may be slow."""
 
-from __future__ import annotations
-
 import platform
 import threading
 from collections.abc import Mapping

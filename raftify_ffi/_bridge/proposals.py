@@ -12,8 +12,6 @@ Otherwise the `await` in a retry loop would never suspend. It would starve all o
 reporting that it has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from array import array
 from collections.abc import Callable, Iterable, Sequence

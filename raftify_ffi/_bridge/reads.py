@@ -7,8 +7,6 @@ A request confirms every read that started before it was submitted. As in `propo
 in a later loop iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -4,8 +4,6 @@ The directory is only read, so its node may be running. The engine copies the st
 unnamed files, which other processes can read through their descriptors.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -4,8 +4,6 @@ A bridge is created with its loop's first node or client, and shut down with the
 process exit, and discarded in a forked child.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from .._ffi.runtime import report_fork

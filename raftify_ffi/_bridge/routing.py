@@ -4,8 +4,6 @@ A node's records may arrive before its start call has returned its number, and a
 except `detach_all` is called on the event loop's thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Protocol

@@ -4,8 +4,6 @@ This goes by the data alone, so it also works for restored backups and for the d
 directory without any evidence suits every store.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -53,7 +51,7 @@ def other_kind(directory: Path, kind: str) -> str | None:
         found = _stored_kind(directory, kind)
         # Damage can look like the data of another store.
         return found if found not in (None, kind) and check(directory)["whole"] else None
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return None  # the directory is new, or the node reports what is wrong with it
 
 
@@ -117,5 +115,5 @@ def _class_of(state: bytes) -> str | None:
         row = state[5 : 5 + int.from_bytes(state[1:5], "big")]
         _, _, head = msgspec.msgpack.decode(row, type=tuple[str, int, dict[str, Any]])
         return f"{CLASS_PREFIX}{head['class']}"
-    except (KeyError, ValueError, RecursionError, msgspec.MsgspecError):
+    except KeyError, ValueError, RecursionError, msgspec.MsgspecError:
         return None

@@ -1,7 +1,5 @@
 """The engine's settings that depend on which version of the store was active when the node last ran."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from .._errors import StorageError
@@ -32,7 +30,7 @@ def stored_version(store: Store, directory: str) -> StoredVersion:
     """Blocks on disk I/O."""
     try:
         report = inspect(directory, limit=0)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return StoredVersion()  # the directory is new, or the node reports what is wrong with it
 
     stored = report.get("version_hash")
@@ -98,7 +96,7 @@ def _is_activating_alone(directory: str) -> bool:
             if any(entry["kind"] == "set_version" for entry in report["entries"]):
                 return True
             start = report["next_index"]
-    except (OSError, StorageError):
+    except OSError, StorageError:
         pass  # the node reports what is wrong with the directory
     return False
 

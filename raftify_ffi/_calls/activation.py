@@ -1,7 +1,5 @@
 """Asks the cluster whether a class version can be activated, before a node or client proposes that, and explains a failure."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

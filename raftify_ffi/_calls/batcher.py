@@ -1,13 +1,11 @@
 """Batches concurrent requests into one call. Most of the cost of a small request is the round trip, so a batch costs
 little more than a single request."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from .._errors import RaftError, RaftTimeout, Refused, plain_copy
@@ -15,10 +13,6 @@ from .._ffi.timeouts import remaining
 from .._model.background import spawn
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._util.latch import Latch
-
-K = TypeVar("K", bound=Hashable)
-Q = TypeVar("Q")
-A = TypeVar("A")
 
 #: The maximum number of requests and bytes in a batch, which blocks the cluster while it runs.
 _MAX_BATCH_REQUESTS: Final = 256
@@ -30,7 +24,7 @@ _MAX_BATCH_DELAY_S: Final = 0.01
 RETRY_ALONE: Final[Any] = object()
 
 
-class _Batch(Generic[Q, A]):
+class _Batch[Q, A]:
     """A batch of requests, with their callers' futures."""
 
     __slots__ = ("futures", "is_due", "keys", "requests", "size", "task", "timer", "waiting", "was_sent")
@@ -103,7 +97,7 @@ class Traffic:
                 self.loop.call_soon(send)
 
 
-class Batcher(Generic[Q, A]):
+class Batcher[Q, A]:
     """Batches the requests for one object, on one event loop.
 
     Requests made in the same iteration of the event loop form a batch. Sequential requests are sent immediately. `ask`
@@ -217,7 +211,7 @@ class Batcher(Generic[Q, A]):
             self._traffic.answered(len(left))
 
 
-class ByName(Generic[K, Q, A]):
+class ByName[K: Hashable, Q, A]:
     """Batches requests by the name of their object, which is also passed to `ask`. `abandoned` belongs to the client or
     node, and is None for reads. `beside` sends other commands to the same cluster, and shares its `Traffic` with this
     one."""
@@ -286,7 +280,7 @@ class AbandonedBatches(dict["asyncio.Task[Any]", Latch[None]]):
                 continue
             try:
                 await finished.wait(left)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 raise RaftTimeout(
                     f"the command was not sent within {limit:g} s, because the cluster has not yet answered an earlier "
                     "write that was cancelled; check that the cluster is reachable, and retry",

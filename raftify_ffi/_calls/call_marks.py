@@ -4,8 +4,6 @@ Its caller may have learned of a write that the local node has not applied yet, 
 (S40, local reads). Heartbeats and barriers teach the application nothing, and leave the mark alone.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 

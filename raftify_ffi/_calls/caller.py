@@ -5,14 +5,12 @@ Each provides a transport, and a way to find the class name and version under wh
 is shared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -31,8 +29,6 @@ from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .calls import Path
 from .routes import Route, Routes
-
-T = TypeVar("T")
 
 #: How often to ask a node whether it has joined its cluster, in seconds.
 _JOIN_POLL_S: Final = 0.1
@@ -163,16 +159,16 @@ class Caller(ABC):
         """Runs a query whose result may be out of date. Nodes and clients override this, so that it needs no leader."""
         return (await self.ask(query, None, timeout)).data
 
-    async def answer(self, question: Question[T], timeout: Timeout) -> T:
+    async def answer[T](self, question: Question[T], timeout: Timeout) -> T:
         """Runs a query, and returns its decoded result."""
         return question.read((await answer_to(self.ask, question, None, self.limit(timeout))).data)
 
-    def watch(self, question: Question[T]) -> Watch[T]:
+    def watch[T](self, question: Question[T]) -> Watch[T]:
         return Watch(self.ask, question, self.default_timeout)
 
     # ---- typed calls -------------------------------------------------------------------------------------------------
 
-    def call(
+    def call[T](
         self,
         method: Method[Any, Any, T],
         arguments: tuple[Any, ...],
@@ -187,7 +183,7 @@ class Caller(ABC):
             return self._query(method, arguments, named, timeout, path)
         return self._command(method, arguments, named, timeout, path, in_session, headroom)
 
-    async def _command(
+    async def _command[T](
         self,
         method: Method[Any, Any, T],
         arguments: tuple[Any, ...],
@@ -244,7 +240,7 @@ class Caller(ABC):
         return remaining(self.limit(timeout), begun)
 
     @abstractmethod
-    async def _query(
+    async def _query[T](
         self,
         method: Query[Any, Any, T],
         arguments: tuple[Any, ...],

@@ -1,7 +1,5 @@
 """The paths of parts, and the checks that calls from members and clients share."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from typing import TYPE_CHECKING, Any, Final

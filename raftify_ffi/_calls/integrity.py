@@ -3,8 +3,6 @@
 Both are log entries that the cluster carries out automatically, so a caller only starts them and then polls the status.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time
@@ -42,7 +40,7 @@ async def _statuses(
     while limit is None or (left := began + limit - time.monotonic()) > 0:
         try:
             status = await poll(DEFAULT if limit is None else left)
-        except (RaftTimeout, ConnectionFailed):
+        except RaftTimeout, ConnectionFailed:
             unblocked_at = time.monotonic()  # the node may be restarting, and the cluster continues without it
         else:
             yield index, status

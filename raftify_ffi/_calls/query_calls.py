@@ -1,7 +1,5 @@
 """The caller's side of a query to a `Replicated` class. Queries are encoded for the last known active version."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

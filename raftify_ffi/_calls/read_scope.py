@@ -1,7 +1,5 @@
 """`ReadScope`: a stretch of code whose local queries may share a barrier (S40, local reads)."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """`Route`: the class name and version under which a command of a `Replicated` class is sent."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

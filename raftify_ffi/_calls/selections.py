@@ -1,15 +1,13 @@
 """The objects that `at` and `within` return, for nodes and async clients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic
+from typing import Any
 
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.native_config import checked
 from .._model.watch import Question, Watch
-from .._replicated.api.classes import Method, P, Query, R, S
+from .._replicated.api.classes import Method, Query
 from .calls import Path
 from .query_calls import question_of
 
@@ -20,7 +18,7 @@ CallFunction = Callable[
 WatchFunction = Callable[[Question[Any]], Watch[Any]]
 
 
-class Within(Generic[S]):
+class Within[S]:
     """Makes calls with a deadline: `raft.within(2.0).call(…)`."""
 
     __slots__ = ("_call", "_options")
@@ -30,7 +28,7 @@ class Within(Generic[S]):
         self._call = call
         self._options = timeout, path, checked("session", "flag", session)
 
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[**P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query like `Raft.call`, with this deadline."""
         return await self._call(method, args, kwargs, *self._options)  # type: ignore[no-any-return]
 
@@ -42,7 +40,7 @@ class _Part:
         self._call = call
         self._path = path
 
-    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[**P, R](self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the part, like `Raft.call`."""
         return await self._call(method, args, kwargs, DEFAULT, self._path, True)  # type: ignore[no-any-return]
 
@@ -54,7 +52,7 @@ class _WatchedPart(_Part):
         super().__init__(call, path)
         self._watch = watch
 
-    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+    def watch[**P, R](self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
         """Watches a query of the part, like `Raft.watch`."""
         return self._watch(question_of(what, args, kwargs, path=self._path))
 

@@ -4,8 +4,6 @@ A node runs no query while it applies a command or installs a snapshot. That lea
 abandoned ones. Those with large results take turns, which costs no throughput, because they hold the GIL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

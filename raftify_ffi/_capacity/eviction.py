@@ -5,8 +5,6 @@ the names under the limit start with. Only the leader asks, and it logs an inter
 applying never depends on a node's quota.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The memory and the disk space that the machine gives this process."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ Each container of the state has an `Account`, which it charges as it writes. The
 and are neither stored nor hashed. They may have eighths of a byte, which floats add up exactly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

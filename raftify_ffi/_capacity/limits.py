@@ -4,8 +4,6 @@ Each has headroom above it for the commands that ask for it, and evictable data 
 Only the leader acts on these limits. Applying a command never depends on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol

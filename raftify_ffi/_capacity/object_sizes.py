@@ -1,7 +1,5 @@
 """The memory of Python's objects, and from that, what an encoded call will cost before it is decoded."""
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import Final, NamedTuple

@@ -3,8 +3,6 @@
 From 256 MiB of each, the shares add up to less than the whole. A setting that the user has given replaces its row.
 """
 
-from __future__ import annotations
-
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping

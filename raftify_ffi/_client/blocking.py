@@ -4,14 +4,12 @@ It runs a `RaftServiceClient` on an event loop in a background thread. Each proc
 child starts with a new connection and a new session.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Protocol, TypeVar, overload
+from typing import Any, Literal, Protocol, overload
 
 from .._calls.caller import caller_of
 from .._calls.calls import Path
@@ -27,19 +25,17 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.api.classes import Method, P, Query, R, S
+from .._replicated.api.classes import Method, Query
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads
 from .endpoint import Endpoint
 
-T = TypeVar("T")
-
 
 class Run(Protocol):
     """Runs one client call, and returns its result or raises its error. `what` names the call in messages."""
 
-    def __call__(self, what: str, work: Callable[[Endpoint], Awaitable[T]]) -> T: ...
+    def __call__[T](self, what: str, work: Callable[[Endpoint], Awaitable[T]]) -> T: ...
 
 
 class BlockingClient:
@@ -73,7 +69,7 @@ class BlockingClient:
         )
         self._shown = repr(template)
 
-    def _run_on_client(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+    def _run_on_client[T](self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
         """Like `_run`, for a call that `Raft` lacks. `BlockingRaft` overrides this."""
 
         def with_client(endpoint: Endpoint) -> Awaitable[T]:
@@ -99,7 +95,7 @@ class BlockingClient:
 
     # ---- calls -------------------------------------------------------------------------------------------------------------------------
 
-    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call[S, **P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
@@ -142,7 +138,7 @@ class BlockingClient:
         return self._run("propose_many()", work)
 
     @overload
-    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]: ...
+    def watch[S, **P, R](self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]: ...
     @overload
     def watch(self, what: Buffer, /) -> BlockingWatch[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> BlockingWatch[Any]:
@@ -271,7 +267,7 @@ class BlockingWithin:
         self._session = session
         self._path = path
 
-    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call[S, **P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         timeout, path = self._timeout, self._path
         return self._run(
             "call()", lambda client: caller_of(client).call(method, args, kwargs, timeout, path, self._session)
@@ -287,11 +283,11 @@ class BlockingAt:
         self._run = run
         self._path = path
 
-    def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call[**P, R](self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the part, like `BlockingClient.call`."""
         return self._run("call()", lambda client: caller_of(client).call(method, args, kwargs, DEFAULT, self._path))
 
-    def watch(self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]:
+    def watch[**P, R](self, what: Query[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingWatch[R]:
         """Watches a query of the part, like `BlockingClient.watch`."""
         question = question_of(what, args, kwargs, path=self._path)
         return BlockingWatch(self._run, lambda client: caller_of(client).watch(question))

@@ -1,7 +1,5 @@
 """`BlockingWatch`: iterates over a watch from threads that have no event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
@@ -9,22 +7,18 @@ import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from .._errors import Closed, RaftTimeout
 from .._ffi.durations import Duration
 from .._ffi.timeouts import seconds
 from .._util.threads import tell
 
-T_co = TypeVar("T_co", covariant=True)
-S = TypeVar("S")
-W = TypeVar("W", bound="BlockingWatch[Any]")
-
 #: Returned instead of a value once the watch is closed.
 _END: Final = object()
 
 
-class BlockingWatch(Iterator[T_co]):
+class BlockingWatch[T](Iterator[T]):
     """An iterator that waits for the next result of a watch. It is thread-safe, and works as a context manager.
 
     After an exception, a timeout or Ctrl-C, it resumes after the last result. In a forked child it starts again.
@@ -36,27 +30,27 @@ class BlockingWatch(Iterator[T_co]):
         ```
     """
 
-    def __init__(
-        self, run: Callable[[str, Callable[[S], Awaitable[Any]]], Any], begin: Callable[[S], AsyncIterator[T_co]]
+    def __init__[S](
+        self, run: Callable[[str, Callable[[S], Awaitable[Any]]], Any], begin: Callable[[S], AsyncIterator[T]]
     ) -> None:
         self._run: Callable[..., Any] = run
         self._reader: _Reader[Any] = _Reader(begin)
         weakref.finalize(self, self._reader.close).atexit = False
 
-    def __next__(self) -> T_co:
-        value: T_co = self._next(None)
+    def __next__(self) -> T:
+        value: T = self._next(None)
         if value is _END:
             raise StopIteration
         return value
 
-    def next(self, timeout: Duration | None = None) -> T_co:
+    def next(self, timeout: Duration | None = None) -> T:
         """Returns the next result, waiting for at most `timeout`. With 0, it returns only a result that has arrived.
 
         Raises:
             RaftTimeout: There was no new result in time. The request stays open, so a later call loses nothing.
             Closed: The watch or the client is closed.
         """
-        value: T_co = self._next(seconds(timeout, None))
+        value: T = self._next(seconds(timeout, None))
         if value is _END:
             raise Closed("the watch is closed")
         return value
@@ -80,14 +74,14 @@ class BlockingWatch(Iterator[T_co]):
         """Ends the watch, and every `for` loop over it. Any thread or signal handler may call this, more than once."""
         self._reader.close()
 
-    def __enter__(self: W) -> W:
+    def __enter__[W: BlockingWatch[Any]](self: W) -> W:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-class _Reader(Generic[S]):
+class _Reader[S]:
     """The part of a `BlockingWatch` that runs on the client's event loop."""
 
     def __init__(self, begin: Callable[[S], AsyncIterator[Any]]) -> None:

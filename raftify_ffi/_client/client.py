@@ -4,8 +4,6 @@ The client finds the leader and follows leader changes. It retries a call only i
 In a session it also retries proposals with an unknown outcome, because the cluster deduplicates them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -45,7 +43,7 @@ from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._model.url import ClusterUrl, cluster_of
 from .._model.watch import Watch
-from .._replicated.api.classes import Method, P, Query, R, S
+from .._replicated.api.classes import Method, Query
 from .._telemetry.tracing import trace_proposals
 from .client_caller import ClientCaller
 
@@ -142,7 +140,7 @@ class RaftServiceClient:
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[S, **P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of the cluster's `Replicated` class, and returns its result.
 
         Commands always use a session, so they are applied at most once even if they are retried. The arguments and
@@ -235,7 +233,7 @@ class RaftServiceClient:
         return (await self._caller.ask(command_bytes(data), None, timeout)).data
 
     @overload
-    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    def watch[S, **P, R](self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
     @overload
     def watch(self, what: Buffer, /) -> Watch[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:

@@ -1,12 +1,10 @@
 """`ClientCaller`: the `Caller` of a `RaftServiceClient`. It owns the client's connection."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Any, Final, ParamSpec
+from typing import Any, Final
 
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
@@ -20,8 +18,6 @@ from .._model.url import ClusterUrl
 from .connection import Connection
 from .remote_caller import RemoteCaller
 from .repeat import Repeat, Schedule
-
-P = ParamSpec("P")
 
 #: The library's default deadline for a client's calls, in seconds.
 _DEFAULT_TIMEOUT_S: Final = 5.0
@@ -101,7 +97,7 @@ class ClientCaller(RemoteCaller):
             )
         return (await self._checked_connection()).outbox(self._timeout, in_session=in_session), timeout
 
-    async def request(
+    async def request[**P](
         self, what: str, method: ClientRequest[P], timeout: Timeout, *args: P.args, **kwargs: P.kwargs
     ) -> Any:
         """Submits a request with a method of `NativeClient`, and returns its reply. `what` names the call in errors."""

@@ -1,18 +1,13 @@
 """`ClientThreads`: the path of every blocking call, from the caller's thread to the client's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from .._errors import InvalidArgument
 from .._model.reentrancy import refuse_inside_store
 from .._util.monkey_patching import in_notebook
 from .endpoint import Endpoint
 from .loop_thread import ProcessThreads, closed
-
-T = TypeVar("T")
 
 
 class ClientThreads(ProcessThreads[Endpoint]):
@@ -31,7 +26,7 @@ class ClientThreads(ProcessThreads[Endpoint]):
         self._allow_in_event_loop = allow_in_event_loop
         self.is_closed = False
 
-    def run(
+    def run[T](
         self,
         what: str,
         work: Callable[[Endpoint], Awaitable[T]],

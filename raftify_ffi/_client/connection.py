@@ -4,8 +4,6 @@ The connection outlives its `RaftServiceClient` until it is freed. A client that
 applications of earlier releases do, therefore does not leak its connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -75,7 +73,7 @@ class Connection:
             try:
                 await self.ended.wait(None if other is None else _HOME_LOOP_CHECK_S)
                 return
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 if other is not None and not await other.home_runs():
                     await in_thread(self._free_without_home, is_essential=True)
                     return

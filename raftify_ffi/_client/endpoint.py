@@ -1,7 +1,5 @@
 """`Endpoint`: the calls that `Raft` and `RaftServiceClient` have in common."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol
@@ -14,7 +12,7 @@ from .._model.members import MemberChanges
 from .._model.status import SnapshotInfo
 from .._model.store import Buffer
 from .._model.watch import Watch
-from .._replicated.api.classes import Method, P, R
+from .._replicated.api.classes import Method
 
 
 class Endpoint(Cluster, Protocol):
@@ -22,7 +20,7 @@ class Endpoint(Cluster, Protocol):
 
     async def close(self) -> None: ...
 
-    async def call(self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    async def call[**P, R](self, method: Method[Any, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 
     async def propose(self, data: Buffer, *, timeout: Timeout) -> bytes: ...
 

@@ -4,8 +4,6 @@ It releases the GIL only to wait, or to poll after a millisecond of work, becaus
 (`_ffi/gil.py`). It uses nothing that gevent has patched, so one thread can create it for another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

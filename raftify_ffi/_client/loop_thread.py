@@ -12,8 +12,6 @@ Invariants:
   descriptors with the parent.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import math
@@ -24,7 +22,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from .._bridge.registry import nodes_and_clients  # this also makes its exit handler run after ours
 from .._errors import Closed, InvalidArgument, RaftTimeout
@@ -41,9 +39,6 @@ class Closable(Protocol):
     async def close(self) -> None: ...
 
 
-T = TypeVar("T")
-C = TypeVar("C", bound=Closable)
-
 #: How many seconds pending calls have to finish after the close that ends them.
 _CLOSE_GRACE_S: Final = 1.0
 #: A signal that the system delivers to another thread does not wake the main thread, which must run its handler.
@@ -54,7 +49,7 @@ _SIGNAL_CHECK_INTERVAL_S: Final = 1.0
 _living: set[LoopThread[Any]] = set()
 
 
-class ThreadCall(Generic[T]):
+class ThreadCall[T]:
     """A call that runs as a task, while another thread waits for it."""
 
     __slots__ = ("_end", "_error", "_given_up", "_is_over", "_limit", "_result", "_task")
@@ -100,7 +95,7 @@ class ThreadCall(Generic[T]):
 
     # ---- on the loop's thread --------------------------------------------------------------------------
 
-    async def run(self, work: Callable[[C], Awaitable[T]], subject: C) -> None:
+    async def run[C: Closable](self, work: Callable[[C], Awaitable[T]], subject: C) -> None:
         # The task wakes the caller itself. A done callback would cost another iteration of the event loop.
         try:
             self._result = await work(subject)
@@ -147,7 +142,7 @@ def _explain_blocked_node(error: RaftTimeout) -> None:
         )
 
 
-class LoopThread(Generic[C]):
+class LoopThread[C: Closable]:
     """A thread with an event loop, and the object that is used on it. The thread starts on the first call, and closes
     the object before it exits.
     """
@@ -171,7 +166,7 @@ class LoopThread(Generic[C]):
 
     # ---- on the callers' threads -----------------------------------------------------------------------
 
-    def call(self, work: Callable[[C], Awaitable[T]], *, must_finish: bool = False, limit: float | None = None) -> T:
+    def call[T](self, work: Callable[[C], Awaitable[T]], *, must_finish: bool = False, limit: float | None = None) -> T:
         """Runs `work` with the object on the event loop, and returns its result or raises its error. If the caller is
         interrupted, the work is cancelled, or with `must_finish` continues in the background.
 
@@ -254,7 +249,7 @@ class LoopThread(Generic[C]):
         if tasks := [task for call in list(self._calls) if (task := call.cancel()) is not None]:
             await asyncio.wait(tasks, timeout=_CLOSE_GRACE_S)
 
-    def _begin(self, loop: EventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
+    def _begin[T](self, loop: EventLoop, call: ThreadCall[T], work: Callable[[C], Awaitable[T]]) -> None:
         if self._takes_calls and not call._given_up:
             call._task = loop.create_task(call.run(work, self.subject))
 
@@ -284,7 +279,7 @@ class LoopThread(Generic[C]):
             await cancel_all(late)
 
 
-class ProcessThreads(Generic[C]):
+class ProcessThreads[C: Closable]:
     """One `LoopThread` for each process, so that a forked child gets a new object from `make`. Dropping this ends the
     thread."""
 

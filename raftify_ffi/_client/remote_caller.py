@@ -3,12 +3,10 @@
 It guesses the cluster's class and version from its own code, and corrects the guess when a call is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import abstractmethod
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import msgpack
 
@@ -34,8 +32,6 @@ from .._replicated.api.classes import (
 )
 from .repeat import Repeat, Repeater, Schedule
 
-T = TypeVar("T")
-
 #: The delay before a retry while the cluster is being bootstrapped.
 _RETRY_DELAY_S: Final = 0.05
 #: The error codes for a call that names the wrong class or version.
@@ -54,14 +50,14 @@ class RemoteCaller(Caller):
     def repeat(self, command: bytes, schedule: Schedule) -> Repeat:
         """Starts to repeat an idempotent command."""
 
-    async def repeater(
+    async def repeater[T](
         self, method: Method[Any, Any, T], arguments: tuple[Any, ...], timeout: Timeout, path: Path
     ) -> Repeater[T]:
         await self.call(method, arguments, {}, timeout, path)  # a refusal corrects the route
         route = self._routes.get((method, path.data)) or (await self._first_route(method, path, timeout))[0]
         return Repeater(route, self.repeat)
 
-    async def _query(
+    async def _query[T](
         self,
         method: Query[Any, Any, T],
         arguments: tuple[Any, ...],

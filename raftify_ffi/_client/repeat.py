@@ -1,15 +1,11 @@
 """Commands that the native client repeats on its own thread, which does not need the GIL."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from .._calls.routes import Route
 from .._errors import RaftError
-
-T = TypeVar("T")
 
 
 class Schedule(NamedTuple):
@@ -27,7 +23,7 @@ class Repeat(Protocol):
         """Returns the last applied repetition: the seconds from the start until it was sent, and its result."""
 
 
-class Repeater(Generic[T]):
+class Repeater[T]:
     """Repeats the calls of one typed command."""
 
     def __init__(self, route: Route, repeat: Callable[[bytes, Schedule], Repeat]) -> None:

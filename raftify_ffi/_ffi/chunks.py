@@ -1,7 +1,5 @@
 """Chunks of committed log entries, which continuous backup stores. Only the library decodes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

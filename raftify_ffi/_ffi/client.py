@@ -1,12 +1,10 @@
 """`NativeClient`: the C functions of a client, with types."""
 
-from __future__ import annotations
-
 import json
 import os
 from array import array
 from collections.abc import Callable, Sequence
-from typing import Any, Concatenate, Final, ParamSpec
+from typing import Any, Concatenate, Final
 
 from .config import NativeConfig
 from .event_queue import Answer, Queue
@@ -16,10 +14,8 @@ from .members import MemberChange, change_table
 from .pointer import Pointer
 from .runtime import NativeRuntime
 
-P = ParamSpec("P")
-
 #: A method of `NativeClient` that takes a token, a timeout in milliseconds, and then the parameters `P`.
-ClientRequest = Callable[Concatenate["NativeClient", int, int, P], None]
+type ClientRequest[**P] = Callable[Concatenate[NativeClient, int, int, P], None]
 
 _MAX_MS: Final = 1 << 62
 

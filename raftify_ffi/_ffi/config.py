@@ -1,7 +1,5 @@
 """`NativeConfig`: the settings of a node or client, as the engine takes them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from .._errors import InvalidConfig

@@ -1,7 +1,5 @@
 """The constants of the C header, without their prefix `RAFTIFY_`. Hot loops compare them, so they are plain integers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .library import lib

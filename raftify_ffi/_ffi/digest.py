@@ -1,7 +1,5 @@
 """`NativeDigest`: a store's reply to a DIGEST request, as the library takes it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

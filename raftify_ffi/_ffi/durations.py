@@ -1,7 +1,5 @@
 """The one parser for durations, which arguments, settings, URLs and the command line share."""
 
-from __future__ import annotations
-
 import math
 import re
 from datetime import timedelta

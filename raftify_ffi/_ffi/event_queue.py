@@ -7,8 +7,6 @@ Invariants:
 - The file descriptor is removed from the event loop, on the loop's own thread, before the queue is freed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import threading

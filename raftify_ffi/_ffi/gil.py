@@ -5,8 +5,6 @@ cffi and Python's own I/O release the GIL for every call. If another thread is c
 release it like any other.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +16,7 @@ try:
     import ctypes
 
     _libc: Any = ctypes.PyDLL(None)
-except (ImportError, OSError):
+except ImportError, OSError:
     _libc = None
 
 #: `int(ffi.cast(ADDRESS, pointer))` is a pointer's address. It does not keep the memory alive.

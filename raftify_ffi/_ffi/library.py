@@ -5,8 +5,6 @@ what the library reports, and resolves every symbol. No other module loads the l
 errors to exceptions.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

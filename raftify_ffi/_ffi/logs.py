@@ -4,8 +4,6 @@ They go to the `raftify.raft`, `raftify.storage` and `raftify.transport` loggers
 application.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Mapping, MutableMapping

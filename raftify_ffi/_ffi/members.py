@@ -1,7 +1,5 @@
 """The arrays in which the library takes a cluster's members, and changes to them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any

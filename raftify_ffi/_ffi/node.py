@@ -1,10 +1,8 @@
 """`NativeNode`: the C functions of a node, with types."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Mapping, Sequence
-from typing import Concatenate, Final, ParamSpec
+from typing import Concatenate, Final
 
 import msgspec
 
@@ -18,10 +16,8 @@ from .node_status import NativeStatus, Replacements
 from .pointer import Pointer
 from .runtime import NativeRuntime
 
-P = ParamSpec("P")
-
 #: A method of `NativeNode` that takes a token, a timeout in milliseconds, and then the parameters `P`.
-NodeRequest = Callable[Concatenate["NativeNode", int, int, P], None]
+type NodeRequest[**P] = Callable[Concatenate[NativeNode, int, int, P], None]
 
 # Every command or query passes through some of these.
 _propose: Final = keeping_gil(lib.raftify_propose)

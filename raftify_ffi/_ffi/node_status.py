@@ -2,8 +2,6 @@
 much more to build.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct, field
 
 

@@ -1,7 +1,5 @@
 """Offline operations on data directories and backups. They all block on disk I/O."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sized
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A thread-safe wrapper for a native pointer. It is freed exactly once, when no call is using it."""
 
-from __future__ import annotations
-
 from _thread import RLock
 from collections.abc import Callable
 from typing import Any, Final

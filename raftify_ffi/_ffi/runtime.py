@@ -1,7 +1,5 @@
 """`NativeRuntime`: the library's thread, which runs the drivers and the networking of nodes and clients."""
 
-from __future__ import annotations
-
 from .library import call, ffi, lib
 
 

@@ -1,7 +1,5 @@
 """Creates secrets and tokens."""
 
-from __future__ import annotations
-
 from .config import NativeConfig
 from .library import call_for_text, lib
 

@@ -3,8 +3,6 @@
 A timeout is a duration, or None for no limit. If omitted, the default for that kind of call applies.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import time

@@ -1,19 +1,15 @@
 """A decorator that accepts the argument names of raftify-py's compiled modules as aliases."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, Final, cast
 
 #: The attribute that stores a function's argument aliases, for code that compares signatures.
 OTHER_NAMES: Final = "_other_names"
 
 
-def also(**names: str) -> Callable[[F], F]:
+def also[F: Callable[..., Any]](**names: str) -> Callable[[F], F]:
     """Returns a decorator that adds keyword aliases. With `@also(fsm="store")`, `store` can also be passed as `fsm`."""
 
     def renamed(given: dict[str, Any]) -> dict[str, Any]:

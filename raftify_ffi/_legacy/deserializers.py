@@ -5,8 +5,6 @@ its output is missing. Without `--decode`, `cli_main` uses the `log_entry` funct
 Contexts and snapshots are never displayed, so the other kinds are stored but never called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .aliases import also

@@ -1,7 +1,5 @@
 """Encodes a `Message` as the protobuf `eraftpb.Message`, for `send_message()`. No decoder is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .._errors import InvalidArgument

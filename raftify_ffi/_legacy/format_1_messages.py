@@ -5,8 +5,6 @@ an error from a kit part and store or return the text, and a job stores the reas
 must be identical on every node and in every replay, so they change only with the library format (S24).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The first library format with the current wording.

@@ -1,7 +1,5 @@
 """The logger interface of raftify-py, and an implementation backed by `logging`."""
 
-from __future__ import annotations
-
 import abc
 import enum
 import logging

@@ -1,16 +1,12 @@
 """The messages of earlier releases, as plain objects with attributes. `get_x`/`set_x` are aliases of the attributes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, TypeVar
-
-T = TypeVar("T")
+from typing import TYPE_CHECKING, Any
 
 
-def _accessors(cls: type[T]) -> type[T]:
+def _accessors[T](cls: type[T]) -> type[T]:
     """Adds `get_x()` and `set_x(value)` for every field."""
 
     def pair(name: str) -> tuple[Callable[[Any], Any], Callable[[Any, Any], None]]:
@@ -39,7 +35,7 @@ class _Message:
 
 class _FromInt(enum.IntEnum):
     @classmethod
-    def from_int(cls: type[T], value: int) -> T:
+    def from_int[T](cls: type[T], value: int) -> T:
         """Returns the member of this enum with the given number. Raises `ValueError` if there is
         none."""
         return cls(value)  # type: ignore[call-arg]

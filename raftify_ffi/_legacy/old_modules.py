@@ -1,7 +1,5 @@
 """Lets `pickle` load values pickled by earlier releases, which refer to their classes by old private module names."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from importlib import import_module

@@ -2,8 +2,6 @@
 on each connection attempt.
 """
 
-from __future__ import annotations
-
 from .._errors import InvalidConfig
 from .paths import check_not_key_text
 

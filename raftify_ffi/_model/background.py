@@ -1,22 +1,18 @@
 """Tasks that no caller awaits. If one fails, the failure is logged immediately, so none ends silently."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .._errors import Closed, Forked
 from .._ffi.logs import raft_log
-
-T = TypeVar("T")
 
 #: The errors after which a client or node accepts no more calls. They are the normal end of background work.
 CLOSED: Final = (Closed, Forked)
 
 
-def spawn(what: str, work: Coroutine[Any, Any, T], running: set[Any] | None = None) -> asyncio.Task[T]:
+def spawn[T](what: str, work: Coroutine[Any, Any, T], running: set[Any] | None = None) -> asyncio.Task[T]:
     """Starts a background task. `what` names it in the log, and `running` holds it until it ends."""
     task = asyncio.get_running_loop().create_task(work)
     task.add_done_callback(partial(log_if_failed, what))

@@ -3,8 +3,6 @@
 The `Replicated` objects that such a store uses must behave as they did in its old entries (`_replicated/context.py`).
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The encoding of a command or query, as described in docs/reference/call-format.md."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 
@@ -62,7 +60,7 @@ def name_of_call(data: bytes, otherwise: str = "(raw bytes)") -> str:
     try:
         _, data = split_expected(data)
         call = read_call(split_headroom(data)[1])
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return otherwise
     return f"{call.cls}.{call.name}"
 
@@ -71,6 +69,6 @@ def is_call(entry: bytes) -> bool:
     """Returns whether a command is an encoded method call."""
     try:
         read_call(split_headroom(entry)[1])
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return False
     return True

@@ -1,7 +1,5 @@
 """`Config`: the settings of a node, validated together on construction."""
 
-from __future__ import annotations
-
 import difflib
 import importlib
 import inspect
@@ -545,7 +543,7 @@ def _node_id(key: object) -> int:
     """Parses a member's id. In plain data such as TOML, keys are strings."""
     try:
         return int(key)  # type: ignore[call-overload,no-any-return]
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # In TOML, every line after a table header belongs to that table.
         if table_of(str(key)) is not None:
             field = f"initial_peers.{key}"

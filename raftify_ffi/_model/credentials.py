@@ -1,13 +1,11 @@
 """`Credentials`: how a node or client proves who it is. The engine parses them, and falls back on the variables."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from .._errors import InvalidConfig
 from .._util.hidden import VARIABLE_BY_SETTING, Hidden
@@ -17,8 +15,8 @@ from .paths import check_not_key_text, expand_path
 from .tls import TlsConfig, checked_tls, pinned
 
 #: One secret or token, or several during a rotation. The attribute `Config.secret` is also accepted.
-Credential: TypeAlias = str | Sequence[str] | Hidden
-FilePath: TypeAlias = str | os.PathLike[str]
+Credential = str | Sequence[str] | Hidden
+FilePath = str | os.PathLike[str]
 
 SECRET_VARIABLES: Final = ("RAFTIFY_SECRET", "RAFTIFY_SECRET_FILE")
 TOKEN_VARIABLES: Final = ("RAFTIFY_ACCESS_TOKEN", "RAFTIFY_ACCESS_TOKEN_FILE")

@@ -1,7 +1,5 @@
 """State digests: what a store returns for a slice of its state, and the status of checks and repairs (S25, S26)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The engine sends each event as JSON, and `_CLASS_BY_NAME` names its class. An ev
 becomes an `UnknownEvent`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading
@@ -286,7 +284,7 @@ def event_from_json(text: bytes) -> Event:
     facts = json.loads(text)
     try:
         return msgspec.convert(facts, _CLASS_BY_NAME[facts["event"]], str_keys=True)
-    except (KeyError, TypeError, msgspec.ValidationError):
+    except KeyError, TypeError, msgspec.ValidationError:
         return UnknownEvent(facts)
 
 

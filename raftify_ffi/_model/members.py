@@ -1,7 +1,5 @@
 """`raft.members`: membership changes, one or several in a single step."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, Final, NamedTuple
@@ -115,7 +113,7 @@ class MemberChanges(Call[None]):
         change = Change(ChangeKind.UPDATE_ADDRESS, checked_node_id(node_id), checked_address(addr, "addr"))
         return self._and(change, timeout)
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self._run().__await__()
 
     async def _run(self) -> None:

@@ -2,8 +2,6 @@
 ranges and the advice for an invalid value.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import os

@@ -1,7 +1,5 @@
 """Interprets paths that no shell has seen: those in Python code, TOML files, files of variables and `--option=~/path`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -73,7 +71,7 @@ def resolved(directory: str | os.PathLike[str]) -> Path:
         real = os.path.realpath(directory)
         with contextlib.suppress(FileNotFoundError):
             os.stat(real.encode())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Path(directory)
     return Path(real)
 

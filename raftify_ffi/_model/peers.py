@@ -1,7 +1,5 @@
 """`Peers`, a mapping from node ids to addresses, and `Peer`, an address with an initial role."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Iterator, Mapping, MutableMapping
@@ -23,7 +21,7 @@ class InitialRole(enum.IntEnum):
         """Returns the role with this name, ignoring case. Raises `ValueError` for an unknown name."""
         try:
             return cls[name.upper()]
-        except (KeyError, AttributeError):
+        except KeyError, AttributeError:
             raise ValueError(f"{name!r} is not a valid role; use leader, voter or learner") from None
 
 

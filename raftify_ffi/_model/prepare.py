@@ -1,7 +1,5 @@
 """The prepare step as a store sees it: the commands that the leader offers, and the store's verdicts (S27)."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The state quota's thresholds, and the text that describes its use."""
 
-from __future__ import annotations
-
 from typing import Final
 
 #: `health` and the log warn once the state has reached this fraction of the quota.

@@ -1,7 +1,5 @@
 """`RaftConfig`: options of the Raft protocol, such as election timing."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Any, Final

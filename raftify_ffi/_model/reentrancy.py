@@ -4,8 +4,6 @@ waiting for them.
 The applier sets a context variable in its task. Every call that waits checks it first with `refuse_inside_store`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final

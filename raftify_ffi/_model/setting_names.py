@@ -1,15 +1,11 @@
 """Makes the settings classes raise `InvalidConfig` for an unknown name, with advice."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Collection
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .._errors import InvalidConfig
-
-T = TypeVar("T")
 
 #: The names that each settings class accepts, by the class's name.
 _NAMES: Final[dict[str, Collection[str]]] = {}
@@ -26,7 +22,7 @@ class _UnknownSetting(InvalidConfig, TypeError):
     """It is also a `TypeError`, which programs catch for an unknown keyword argument."""
 
 
-def explains_unknown_names(cls: type[T]) -> type[T]:
+def explains_unknown_names[T](cls: type[T]) -> type[T]:
     """Decorates a settings class. Its signature stays the same."""
     init = cls.__init__
     names = _NAMES[cls.__name__] = tuple(inspect.signature(cls).parameters)

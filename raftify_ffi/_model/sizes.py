@@ -1,7 +1,5 @@
 """The one parser for sizes, which settings and the command line share."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final

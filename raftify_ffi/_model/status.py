@@ -1,7 +1,5 @@
 """The status of a node (`raft.status`), and the details of a snapshot (`raft.snapshot()`)."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Mapping
@@ -16,7 +14,7 @@ from .digests import RepairStatus, Verification
 _NULLABLE: Final = ("leader_id", "error", "uptime")
 
 
-class Role(str, enum.Enum):
+class Role(enum.StrEnum):
     """The role of a node in its cluster."""
 
     LEADER = "leader"
@@ -28,9 +26,6 @@ class Role(str, enum.Enum):
     REMOVED = "removed"
     #: The node has not been started, or has stopped.
     STOPPED = "stopped"
-
-    def __str__(self) -> str:
-        return self.value
 
 
 @dataclass(frozen=True)

@@ -1,7 +1,5 @@
 """The user's state machine ("store"): the methods that it must have, and the values that they take and return."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from typing import NamedTuple, Protocol, runtime_checkable

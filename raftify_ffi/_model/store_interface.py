@@ -4,8 +4,6 @@ It is implemented for replicated classes (`_replicated/machine/machine.py`), for
 application's own store (`_apply/byte_store.py`). Apart from queries and `check_switch`, a node calls one method at a time.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

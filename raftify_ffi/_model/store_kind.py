@@ -1,7 +1,5 @@
 """The kinds of stores. Nodes compare these names in their handshake, so they must never change."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Final
 

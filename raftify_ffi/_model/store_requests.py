@@ -4,8 +4,6 @@ An apply request holds a table with one `raftify_entry` per entry, followed by t
 because creating a Python object for each entry would often cost more than `apply` itself.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Reports the outcomes of a node's background tasks to its engine, whose status lists those that keep failing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

@@ -1,8 +1,6 @@
 """`ClusterJoinTicket`: an id that a cluster has reserved for a new node, and the addresses of the
 cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`TlsConfig`: the certificates of a node or of a client."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -1,8 +1,6 @@
 """Cluster URLs, such as `raftify://ann:7001/shop?node=bob:7001`. The clients, the kit, the CLI and the SQL drivers all
 parse them here."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

@@ -5,12 +5,10 @@ after 30 seconds. This repeats for as long as the application iterates. A slow c
 of building up a backlog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from .._errors import Closed, RaftError, Refused
 from .._ffi.event_queue import Answer
@@ -18,9 +16,6 @@ from .._ffi.logs import raft_log
 from .._ffi.timeouts import Timeout
 from .._util.backoff import Backoff
 from .wrong_cluster import check_cluster_kind
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 #: Sends a query to a node or cluster. Takes the query, the last known result, and the timeout.
 Ask = Callable[[bytes, Answer | None, Timeout], Awaitable[Answer]]
@@ -30,12 +25,12 @@ _LONG_POLL_S: Final = 30.0
 _BACKOFF: Final = Backoff(first=0.05, longest=1.0)
 
 
-class Question(Protocol[T_co]):
+class Question[T](Protocol):
     """A query with its arguments."""
 
     def write(self) -> bytes: ...
 
-    def read(self, answer: bytes) -> T_co: ...
+    def read(self, answer: bytes) -> T: ...
 
     def asks_again(self, error: Refused) -> bool:
         """Returns whether to retry the query after this error, possibly with a new encoding."""
@@ -57,7 +52,7 @@ class Plain:
         return False
 
 
-async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit: float | None) -> Answer:
+async def answer_to[T](ask: Ask, question: Question[T], known: Answer | None, limit: float | None) -> Answer:
     """Retries a query until it has a result, or until `limit` seconds have passed."""
     begun = time.monotonic()
     while True:
@@ -73,7 +68,7 @@ async def answer_to(ask: Ask, question: Question[T], known: Answer | None, limit
                 await asyncio.sleep(_BACKOFF.first)  # the cluster is being bootstrapped
 
 
-class Watch(AsyncIterator[T], Generic[T]):
+class Watch[T](AsyncIterator[T]):
     """An async iterator that yields a query's current result, and a new one whenever it changes.
 
     Results never go back in time, even if they come from different nodes. Intermediate results are skipped if they

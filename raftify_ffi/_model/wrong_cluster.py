@@ -4,8 +4,6 @@ A node only reports that it cannot decode the request. That text is part of the 
 the caller replaces it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec
@@ -52,6 +50,6 @@ def _is_sql(request: bytes) -> bool:
     for kind in _SQL_TYPES:
         try:
             return bool(msgpack.decode(request, type=kind))
-        except (ValueError, RecursionError, msgspec.MsgspecError):
+        except ValueError, RecursionError, msgspec.MsgspecError:
             continue
     return request.startswith(_SQL_PREFIXES)

@@ -4,8 +4,6 @@ Each field is listed here by name. The node's status is never copied whole, beca
 differences can quote stored values.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from .._model.quota import WARNING_FRACTION, quota_warning

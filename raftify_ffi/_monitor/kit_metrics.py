@@ -1,7 +1,5 @@
 """The metrics of the kit. The number of series is bounded, however many names there are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

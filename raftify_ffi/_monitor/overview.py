@@ -1,7 +1,5 @@
 """A summary of the queues, locks, timers and prefixes in a node's own state. It holds names and numbers, and no values."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import Counter, defaultdict

@@ -7,8 +7,6 @@ Invariants:
 - However many clients there are, the event loop has at most one pending task for each kind of request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import json
@@ -16,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from .._ffi.logs import NodeLog
 from .._model.store_kind import CLASS_PREFIX
@@ -30,7 +28,6 @@ from .web import BASE_CSS, Handler, Server, listening_on
 if TYPE_CHECKING:
     from .._node.raft import Raft
 
-T = TypeVar("T")
 
 _HERE: Final = Path(__file__).parent
 _FILES: Final = {
@@ -49,7 +46,7 @@ _MAX_REUSE_S: Final = 10.0
 _SHUTDOWN_POLL_S: Final = 0.2
 
 
-class _OnLoop(Generic[T]):
+class _OnLoop[T]:
     """Runs a coroutine function on the event loop for other threads. Concurrent callers share one run."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
@@ -68,7 +65,7 @@ class _OnLoop(Generic[T]):
             pending = self._pending
         try:
             return pending.result(_LOOP_TIMEOUT_S)
-        except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError):
+        except concurrent.futures.TimeoutError, concurrent.futures.CancelledError:
             return None
 
     async def close(self) -> None:

@@ -1,7 +1,5 @@
 """The metrics of an SQL node's queries and write lock. Its sizes are among the shares in the node's status."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from .._telemetry.metrics import Page

@@ -1,7 +1,5 @@
 """A small HTTP server on its own threads, for the monitoring ports and the demo."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import ipaddress

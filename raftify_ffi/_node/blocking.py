@@ -1,13 +1,11 @@
 """`BlockingRaft`: the blocking client, with a node in place of the async client on its thread."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Final, Generic, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from .._calls.caller import caller_of
 from .._client.blocking import BlockingClient, BlockingWithin, Run
@@ -31,9 +29,6 @@ from .join import ClusterJoin
 from .probes import not_ready
 from .raft import Raft
 from .requested_ids import request_id, split_addresses
-
-S = TypeVar("S")
-T = TypeVar("T")
 
 #: How much longer than its timeout `readyz` waits for the node's thread.
 _PROBE_SLACK_S: Final = 0.5
@@ -62,7 +57,7 @@ class _NodeThread(ClientThreads):
             self.is_closed = True
             self._thread.end()
 
-    def run(
+    def run[T](
         self,
         what: str,
         work: Callable[[Endpoint], Awaitable[T]],
@@ -115,7 +110,7 @@ class _Events(BlockingWatch[Event]):
             raise Closed("the node has stopped, so it has no more events") from None
 
 
-class BlockingRaft(BlockingClient, Generic[S]):
+class BlockingRaft[S](BlockingClient):
     """A node that runs on its own thread. Start one with `Raft.build_blocking` or `BlockingRaft.join_cluster`.
 
     It has the calls of `Raft` and `BlockingClient`, and is thread-safe. It runs until the end of its `with` block, until
@@ -134,11 +129,11 @@ class BlockingRaft(BlockingClient, Generic[S]):
             self.close()
             raise
 
-    def _run_on_node(self, what: str, work: Callable[[Raft[S]], Awaitable[T]]) -> T:
+    def _run_on_node[T](self, what: str, work: Callable[[Raft[S]], Awaitable[T]]) -> T:
         """Like `_run`, for a call that a client lacks."""
         return self._run(what, lambda _: work(self._raft))
 
-    def _run_on_client(self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+    def _run_on_client[T](self, what: str, work: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
         """Sends a call that `Raft` lacks to the node's own address."""
 
         async def with_client(raft: Raft[S]) -> T:
@@ -233,11 +228,11 @@ class BlockingRaft(BlockingClient, Generic[S]):
         milliseconds(timeout)
         return BlockingWithin(self._run, timeout, None, checked("session", "flag", session))
 
-    def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> T:
+    def read[T](self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> T:
         """Returns `fn(store)` as a linearizable read. `fn` runs on the node's thread, so return a copy."""
         return self._run_on_node("read()", lambda raft: raft.read(fn, timeout=timeout))
 
-    def stale_read(self, fn: Callable[[S], T]) -> T:
+    def stale_read[T](self, fn: Callable[[S], T]) -> T:
         """Returns `fn(store)` without contacting the cluster. `fn` runs on the node's thread, so return a copy."""
 
         async def read(raft: Raft[S]) -> T:
@@ -254,7 +249,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
         """Returns an iterator over this node's events, like `Raft.events`. It ends when you close it or the node."""
         return _Events(self._run, self._run_function("events()", self._raft.events), seconds(timeout, None))
 
-    def _run_function(self, what: str, function: Callable[[], T]) -> T:
+    def _run_function[T](self, what: str, function: Callable[[], T]) -> T:
         async def work(_: object) -> T:
             return function()
 
@@ -308,7 +303,7 @@ class BlockingRaft(BlockingClient, Generic[S]):
             return client._run_on_client("request_id()", request)
 
     @staticmethod
-    def join_cluster(
+    def join_cluster[T](
         raft_addr: str,
         store: T,
         cfg: Config | None = None,

@@ -1,7 +1,5 @@
 """`BlockingLeadership`: leader-only work on a thread, which cannot be cancelled like a task."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What a node does for a byte-level store, from its start to its stop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

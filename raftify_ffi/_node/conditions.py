@@ -1,7 +1,5 @@
 """`Raft.wait_for`: waits until a node knows a leader, has applied an index, or has caught up after its start."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """What a starting node does if its directory is in use. The usual cause is a web server that reloads the application."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -106,6 +104,6 @@ def _is_locked(directory: Path) -> bool:
     with suppress(OSError), (directory / "lock").open("r+b") as file:  # the next attempt reports such an error
         try:
             os.lockf(file.fileno(), os.F_TEST, 0)
-        except (PermissionError, BlockingIOError):
+        except PermissionError, BlockingIOError:
             return True
     return False

@@ -3,8 +3,6 @@
 The rest of `_node/` never asks what kind of store it has. The choices for a `Replicated` class are in `classes/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 

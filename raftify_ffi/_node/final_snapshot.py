@@ -1,7 +1,5 @@
 """The snapshot that a graceful stop takes, so that the next start replays nothing (S41, graceful stop)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,13 +1,11 @@
 """`join_cluster`: resumes the member in the node's directory, or joins a running cluster under a new id."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .._client.client import RaftServiceClient
 from .._errors import InvalidArgument, MembershipError
@@ -26,14 +24,12 @@ from .member_directories import MemberDirectory, member_to_resume, read_director
 from .raft import Raft
 from .requested_ids import ask_for_id
 
-S = TypeVar("S")
-
 _HANDSHAKE_TIMEOUT_S: Final = 2.0
 #: How long a restarting member waits for a seed, which knows whether it has been removed meanwhile.
 _SEED_TIMEOUT_S: Final = 3.0
 
 
-class ClusterJoin(Generic[S]):
+class ClusterJoin[S]:
     """The steps of one `join_cluster` call, which share its deadline: `get_ticket`, `build` and `start`."""
 
     def __init__(

@@ -1,7 +1,5 @@
 """Tells the engine whether the application has a `leadership()` block open (S42, choice of leader)."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ The block starts when the node becomes the leader, and is cancelled when it lose
 leader passes the term along as a fencing token, so that others can reject an older leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager

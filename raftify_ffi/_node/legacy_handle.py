@@ -2,8 +2,6 @@
 by the next `x()` call on the same handle.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

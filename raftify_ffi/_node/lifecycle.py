@@ -9,8 +9,6 @@ The node belongs to its home loop, the event loop on which `run()` was called. T
 it has stopped.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A `log_dir` can hold the directories of several nodes, of removed members, and o
 Only `read_directories` does I/O.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,11 +1,9 @@
 """`NodeCaller`: the `Caller` of a `Raft`, and its access to the running node."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, ParamSpec
+from typing import Any, Final
 
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
@@ -23,8 +21,6 @@ from .._model.store_interface import Store
 from .read import Read
 from .running import RunningNode
 from .stop_state import Phase
-
-P = ParamSpec("P")
 
 _SNAPSHOT_TIMEOUT_S: Final = 600.0
 
@@ -107,7 +103,7 @@ class NodeCaller(Caller):
         """
         return Read(self._open_node, self.opened, self.state, None, DEFAULT)
 
-    async def request(
+    async def request[**P](
         self, method: NodeRequest[P], timeout: Timeout, default: float, *args: P.args, **kwargs: P.kwargs
     ) -> Any:
         """Like `RunningNode.request`, but first waits until startup has finished."""
@@ -118,7 +114,9 @@ class NodeCaller(Caller):
         finally:
             LATEST.ended()
 
-    async def admin_request(self, method: NodeRequest[P], timeout: Timeout, *args: P.args, **kwargs: P.kwargs) -> bytes:
+    async def admin_request[**P](
+        self, method: NodeRequest[P], timeout: Timeout, *args: P.args, **kwargs: P.kwargs
+    ) -> bytes:
         """Makes a request whose default deadline is `conf_change_request_timeout`."""
         reply: bytes = await self.request(method, timeout, self.config.conf_change_request_timeout, *args, **kwargs)
         return reply

@@ -4,8 +4,6 @@ Applications publish them without authentication. So they never include the text
 values.
 """
 
-from __future__ import annotations
-
 from .._model.status import Role, Status
 
 

@@ -3,8 +3,6 @@
 Its methods check their arguments and delegate: calls to `NodeCaller`, and starting and stopping to `Lifecycle`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -12,7 +10,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from .._bridge.proposals import outcomes_of
 from .._calls import integrity
@@ -42,7 +40,7 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig
 from .._model.watch import Watch
-from .._replicated.api.classes import Method, P, Query, R
+from .._replicated.api.classes import Method, Query
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation
@@ -61,11 +59,8 @@ if TYPE_CHECKING:
     from .blocking import BlockingRaft
     from .legacy_handle import RaftNode
 
-S = TypeVar("S")
-T = TypeVar("T")
 
-
-class Raft(Generic[S]):
+class Raft[S]:
     """One node of a Raft cluster. It keeps your `store` identical to the stores of the other nodes.
 
     You can build a node before an event loop is running. Start it with `async with raft:` or `await raft.run()`. The
@@ -141,7 +136,7 @@ class Raft(Generic[S]):
 
     @classmethod
     @also(addr="raft_addr", fsm="store", initial_peers="peers")
-    def build(
+    def build[T](
         cls,
         node_id: int,
         raft_addr: str,
@@ -184,7 +179,7 @@ class Raft(Generic[S]):
 
     @classmethod
     @also(addr="raft_addr", fsm="store", initial_peers="peers")
-    def build_blocking(
+    def build_blocking[T](
         cls,
         node_id: int,
         raft_addr: str,
@@ -251,7 +246,7 @@ class Raft(Generic[S]):
         self._running.bridge.watch(asyncio.get_running_loop())
         try:
             error = await self._running.ended.wait(seconds(timeout, None))
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise RaftTimeout(f"node {self._node_id} is still running after {seconds(timeout, None):g} s") from None
         if error is not None:
             raise plain_copy(error)
@@ -442,7 +437,7 @@ class Raft(Generic[S]):
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 
-    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
+    def call[**P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R]:
         """Calls a command or query of a `Replicated` store, and returns its result.
 
         You can call any node. Arguments and results are copied. If the leader is lost, the node retries a command
@@ -559,7 +554,7 @@ class Raft(Generic[S]):
     @overload
     def read(self, fn: None = None, *, timeout: Timeout = DEFAULT) -> Read[S, None]: ...
     @overload
-    def read(self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
+    def read[T](self, fn: Callable[[S], T], *, timeout: Timeout = DEFAULT) -> Read[S, T]: ...
     def read(self, fn: Callable[[S], Any] | None = None, *, timeout: Timeout = DEFAULT) -> Read[S, Any]:
         """Performs a linearizable read, on any node.
 
@@ -577,7 +572,7 @@ class Raft(Generic[S]):
         """
         return self._caller.read(fn, timeout)
 
-    def stale_read(self, fn: Callable[[S], T]) -> T:
+    def stale_read[T](self, fn: Callable[[S], T]) -> T:
         """Returns `fn(store)` for this node's current state, without contacting the cluster.
 
         The state may be out of date. If your `apply` is async, `fn` may see a command that is only partly applied.
@@ -605,7 +600,7 @@ class Raft(Generic[S]):
         return (await self._caller.ask(command_bytes(data), None, timeout)).data
 
     @overload
-    def watch(self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
+    def watch[**P, R](self, what: Query[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]: ...
     @overload
     def watch(self, what: Buffer, /) -> Watch[bytes]: ...
     def watch(self, what: Any, /, *args: Any, **kwargs: Any) -> Watch[Any]:
@@ -741,7 +736,7 @@ class Raft(Generic[S]):
         return MemberChanges(self._change_members)
 
     @classmethod
-    async def join_cluster(
+    async def join_cluster[T](
         cls,
         raft_addr: str,
         store: T,
@@ -992,7 +987,7 @@ class Raft(Generic[S]):
 
     @classmethod
     @also(addr="raft_addr")
-    def bootstrap(
+    def bootstrap[T](
         cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
     ) -> Raft[T]:
         """Creates a node like `build`, with the arguments of later raftify-py releases.

@@ -1,12 +1,10 @@
 """Linearizable reads: `await raft.read(fn)`, `await raft.read()`, `async with raft.read():`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from time import monotonic
 from types import CoroutineType, TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from .._apply.applier import Applier
 from .._apply.replies import text_of
@@ -16,11 +14,8 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._util.lazy_call import Call
 from .running import RunningNode
 
-S = TypeVar("S")
-T = TypeVar("T")
 
-
-def run_reader(read: Callable[[Any], T], store: object) -> T:
+def run_reader[T](read: Callable[[Any], T], store: object) -> T:
     """Returns `read(store)`. The function must not be async, because it would see a later state after an await."""
     value: Any = read(store)
     if isinstance(value, CoroutineType):
@@ -51,7 +46,7 @@ def busy_store_error(node: RunningNode, limit: float | None) -> RaftTimeout:
     )
 
 
-class Read(Call[T], Generic[S, T]):
+class Read[S, T](Call[T]):
     """A linearizable read that has not started yet.
 
     Awaiting it, or entering it with `async with`, waits until this node has applied every write previously acknowledged

@@ -1,7 +1,5 @@
 """Finds out when a node has caught up after its start, so that a probe need not wait for that itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final

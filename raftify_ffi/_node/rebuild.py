@@ -4,8 +4,6 @@ The engine does not start such a store. If the store recognises the command, it 
 node then rebuilds the state, and serves nothing until the command has the majority's outcome.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 remembers the ids that it has requested. Any other id is explicit, and is used as it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

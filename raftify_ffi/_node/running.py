@@ -4,14 +4,12 @@ and then delegates to these.
 `lifecycle.py` lists the other parts of a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
-from typing import Any, ParamSpec
+from typing import Any
 
 from .._apply.applier import Applier
 from .._apply.replies import text_of
@@ -30,8 +28,6 @@ from .._telemetry.metrics import Disk, metrics_of
 from .._util.latch import Latch
 from .leader_jobs import LeaderJobs
 from .stop_state import StopState
-
-P = ParamSpec("P")
 
 
 class RunningNode:
@@ -99,7 +95,7 @@ class RunningNode:
         self.bridge.watch(asyncio.get_running_loop())
         try:
             error = await self.started.wait(limit)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             raise RaftTimeout(f"{self.name} was still starting after {limit:g} s", retryable=True) from None
         if error is not None:
             raise plain_copy(error)
@@ -146,7 +142,7 @@ class RunningNode:
             raise Closed(f"{self.name} is not open")
         return self.native_or_none
 
-    async def request(
+    async def request[**P](
         self, method: NodeRequest[P], timeout: Timeout, default: float, *args: P.args, **kwargs: P.kwargs
     ) -> Any:
         """Submits a request with a method of `NativeNode`, and returns its reply. `default` is the engine's default

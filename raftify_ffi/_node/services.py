@@ -1,7 +1,5 @@
 """What a node does for its store, beyond passing it the engine's requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`Raft.set_version`: activates a version of the store, after the library format that it needs."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

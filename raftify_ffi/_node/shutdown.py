@@ -4,13 +4,11 @@ A stop begins with `close_gracefully`, with `begin_close`, which skips the final
 If the home loop is blocked or closed, the node is shut down without it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import warnings
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from .._apply.applier import Applier
 from .._apply.replies import text_of
@@ -27,8 +25,6 @@ from .._util.threads import EXIT_TIMEOUT_S, in_thread, tell
 from .running import RunningNode
 from .stop_state import Phase, Reason
 from .store_host import StoreHost
-
-T = TypeVar("T")
 
 #: How many extra seconds to wait for the engine after the deadline of a close.
 _CLOSE_SLACK_S: Final = 2.0
@@ -314,7 +310,7 @@ class Shutdown:
             try:
                 await node.ended.wait(limit)
                 return
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 if await other_loop.home_runs():
                     continue
             if node.native_or_none is None:
@@ -358,7 +354,7 @@ class Shutdown:
         node.started.set(node.closed_during_startup())
 
 
-async def _wait_past_cancellation(latch: Latch[T]) -> T:
+async def _wait_past_cancellation[T](latch: Latch[T]) -> T:
     """Ignores one cancellation. It means that the event loop ends, so the applier's task closes the node."""
     with contextlib.suppress(asyncio.CancelledError):
         return await latch.wait()

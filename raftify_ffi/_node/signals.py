@@ -1,7 +1,5 @@
 """Handles the signals that shut down a node's process: SIGINT (Ctrl-C), SIGTERM and SIGHUP."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import signal

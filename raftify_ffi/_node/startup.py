@@ -1,7 +1,5 @@
 """Starts a node: opens its store, opens the engine's node on a thread, and waits until both are serving."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping

@@ -1,7 +1,5 @@
 """How far a node has got in stopping, and why it stops. `shutdown.py` has the sequence."""
 
-from __future__ import annotations
-
 import enum
 
 from .._errors import RaftError

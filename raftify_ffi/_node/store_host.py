@@ -1,7 +1,5 @@
 """Hosts a node's store: opens it, passes it the engine's requests, and closes it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

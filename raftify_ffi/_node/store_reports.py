@@ -1,7 +1,5 @@
 """What a store reports to its node's engine, and what it asks of it."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import NamedTuple
 

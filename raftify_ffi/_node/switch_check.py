@@ -1,7 +1,5 @@
 """Tells the engine whether a node's store is ready for the switch (S35, switch)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -16,8 +16,6 @@ Voters are replaced one at a time; the next replacement waits until the new vote
 at that moment, it is rejected, as after any removal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final, NamedTuple

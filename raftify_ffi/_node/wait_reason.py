@@ -1,7 +1,5 @@
 """Explains why a node is not ready to serve yet."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from .._model.status import PeerStatus, Role, Status

@@ -1,7 +1,5 @@
 """Tells PyInstaller what it cannot find by following import statements."""
 
-from __future__ import annotations
-
 import pkgutil
 import sys
 from collections.abc import Iterator

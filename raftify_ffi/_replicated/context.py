@@ -1,14 +1,12 @@
 """`self.raft`: the context that a command may use in addition to the state and its arguments."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import InvalidArgument
 from .._model.byte_store_task import RUNS_BYTE_STORE
@@ -20,7 +18,6 @@ from .random import EntryRandom
 if TYPE_CHECKING:
     from .._capacity.admission import Reservation
 
-T = TypeVar("T")
 
 #: The only attribute name that the library reserves in a user's class.
 RESERVED_ATTRIBUTE: Final = "raft"
@@ -201,7 +198,7 @@ def may_work_for_command() -> bool:
     return parent_process is not None and parent_process() is not None
 
 
-def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
+def outside_transaction[T](function: Callable[..., T], *arguments: Any) -> T:
     """Calls a function that holds no rows, and whose changes are not undone."""
     changes, RUNNING.changes = RUNNING.changes, None
     try:
@@ -210,7 +207,7 @@ def outside_transaction(function: Callable[..., T], *arguments: Any) -> T:
         RUNNING.changes = changes
 
 
-def in_format(format: int, function: Callable[..., T], *arguments: Any) -> T:
+def in_format[T](format: int, function: Callable[..., T], *arguments: Any) -> T:
     """Calls a function, which uses tables and alarms as a command in that library format would."""
     outer, RUNNING.format = RUNNING.format, format
     try:

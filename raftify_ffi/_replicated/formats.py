@@ -12,8 +12,6 @@ a class's next version (`versions/requested_format.py`).
 The hash of a class version always describes format 1, so members on different releases agree on it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The newest format that changed every replicated class, such as the encoding of calls or snapshots.

@@ -7,8 +7,6 @@ A gap is only a range without commands, so one that has another cause is harmles
 keeps them in the head of its snapshots. They are not replicated state, so commands must not use them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 

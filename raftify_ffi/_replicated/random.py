@@ -2,17 +2,13 @@
 `random.Random` is unsuitable because its methods return different numbers in different Python versions.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import MutableSequence, Sequence
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from .._legacy.format_1_messages import message_in
 from .formats import CLASS_FORMAT
-
-T = TypeVar("T")
 
 
 class EntryRandom:
@@ -71,7 +67,7 @@ class EntryRandom:
         """Returns an integer from `first` to `last`, inclusive."""
         return self.randrange(first, last + 1)
 
-    def choice(self, options: Sequence[T]) -> T:
+    def choice[T](self, options: Sequence[T]) -> T:
         if not options:
             raise IndexError(message_in(self._format, "choice(): the sequence must not be empty"))
         return options[self.randrange(len(options))]
@@ -81,7 +77,7 @@ class EntryRandom:
             other = self.randrange(last + 1)
             items[last], items[other] = items[other], items[last]
 
-    def sample(self, options: Sequence[T], k: int) -> list[T]:
+    def sample[T](self, options: Sequence[T], k: int) -> list[T]:
         """Returns `k` options chosen without replacement, in the order in which they were drawn."""
         if not 0 <= k <= len(options):
             text = "sample(): k must be from 0 to {size}, the number of options, but is {k}"

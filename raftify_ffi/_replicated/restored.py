@@ -4,16 +4,12 @@ Applications' commands that used it failed in between, or had another result, an
 replayed. Queries and other readers are not in the log, so they get the restored fields in every format.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from .context import Moment
 from .formats import RESTORED_FIELDS_FORMAT
-
-T = TypeVar("T", bound=type[Any])
 
 
 def is_lost(raft: Moment, since: int) -> bool:
@@ -31,7 +27,7 @@ class _LostMember:
         return self._member.__get__(part, owner)
 
 
-def lost_in(format: int, *names: str) -> Callable[[T], T]:
+def lost_in[T: type[Any]](format: int, *names: str) -> Callable[[T], T]:
     """Hides these methods and properties of a class from commands, from this library format until they are restored."""
 
     def hide(cls: T) -> T:

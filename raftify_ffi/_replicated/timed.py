@@ -6,8 +6,6 @@ monotonic clock. So a clock that is set ahead never fires an alarm early, and ti
 A leader's first report includes the time since its predecessor's last one (`_node/classes/unreported_time.py`).
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import math

@@ -1,7 +1,5 @@
 """Encodes and decodes the SQL and the parameters of commands and queries, in the form that `format.py` describes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final

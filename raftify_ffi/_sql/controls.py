@@ -4,8 +4,6 @@ A call is always one transaction, so these statements are not run. They are acce
 effect that their author expects.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any, Final

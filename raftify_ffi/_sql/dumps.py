@@ -4,8 +4,6 @@ Indexes and triggers come after the rows, so no trigger fires. A virtual table i
 its data is copied with the ordinary tables that store it.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator, Sequence

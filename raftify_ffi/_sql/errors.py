@@ -4,8 +4,6 @@ Peers of every release recognise them by these codes and texts, so never change 
 branch on a code or a `Rollback`, and leave the texts to this one.
 """
 
-from __future__ import annotations
-
 import enum
 import sqlite3
 from typing import Any, Final, NamedTuple

@@ -25,19 +25,15 @@ If a transaction's `Begin` has `total_changes`, the leader puts `Counters` befor
 A barrier is a trivial `SessionQuery` whose header asks for a `BarrierReply` in place of the rows.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import msgpack
 
 from .._errors import Refused
 from .._model.wrong_cluster import unreadable_result
-
-T = TypeVar("T")
 
 #: The types that SQLite supports.
 Value = None | int | float | str | bytes
@@ -341,7 +337,7 @@ def write_fetch(fetch: Fetch) -> bytes:
     return _FETCH_PREFIX + msgpack.encode(fetch)
 
 
-def _split_header(reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> tuple[T, bytes]:
+def _split_header[T](reply: bytes, prefix: bytes, decoder: msgpack.Decoder[T]) -> tuple[T, bytes]:
     start = len(prefix) + 2
     end = start + int.from_bytes(reply[start - 2 : start], "big")
     return decoder.decode(reply[start:end]), reply[end:]
@@ -395,7 +391,7 @@ def read_request(command: bytes) -> Request | None:
     """Decodes a request of an interactive transaction. Returns None for any other bytes."""
     try:
         return _REQUEST.decode(memoryview(command)[2:]) if command.startswith(REQUEST_PREFIX) else None
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None
 
 
@@ -420,7 +416,7 @@ def read_fetch(data: bytes) -> Fetch | None:
     """Decodes a request for the next batch of a query. Returns None for any other bytes."""
     try:
         return _FETCH.decode(memoryview(data)[2:]) if data.startswith(_FETCH_PREFIX) else None
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None
 
 
@@ -432,5 +428,5 @@ def read_entry(data: bytes) -> Entry | None:
     """Decodes an entry. Returns None for any other bytes."""
     try:
         return _ENTRY.decode(memoryview(data)[2:]) if data.startswith(_ENTRY_PREFIX) else None
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None

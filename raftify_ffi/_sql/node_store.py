@@ -5,8 +5,6 @@ snapshot record which of the two they hold. The code for statements is loaded on
 module that imports `legacy/`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

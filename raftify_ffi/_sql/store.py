@@ -1,7 +1,5 @@
 """`SqliteStore`: a node's store for a replicated SQLite database."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Sequence

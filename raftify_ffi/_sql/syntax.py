@@ -1,7 +1,5 @@
 """Classifies a statement from its text, without the database."""
 
-from __future__ import annotations
-
 import enum
 import re
 import sqlite3

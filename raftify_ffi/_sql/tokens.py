@@ -3,8 +3,6 @@
 As in SQLite, a quote or comment that is not closed extends to the end of the text, so no text is scanned twice.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -4,8 +4,6 @@ A measurement costs about as much as one event loop iteration. So batches are ti
 proposals are sampled at most once per millisecond.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

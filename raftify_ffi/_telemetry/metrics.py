@@ -1,7 +1,5 @@
 """Renders a node's metrics in the Prometheus text format (version 0.0.4)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 from typing import Final, NamedTuple

@@ -8,8 +8,6 @@ are then replaced on the instance, and the applier calls `apply` through `ApplyS
 overhead, and never import OpenTelemetry.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import time

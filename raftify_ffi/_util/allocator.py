@@ -4,8 +4,6 @@ It makes glibc return freed memory to the system. With another C library, or wit
 keeps a reserve, so that a restore that runs out of memory fails while the process can still report it.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import threading

@@ -1,7 +1,5 @@
 """Exponential backoff with jitter, so that clients which fail together do not retry together."""
 
-from __future__ import annotations
-
 import math
 import os
 from typing import Final, NamedTuple

@@ -3,17 +3,13 @@
 The exception keeps its type and message, which may be the outcome of a command.
 """
 
-from __future__ import annotations
-
-from typing import Final, TypeVar
-
-E = TypeVar("E", bound=Exception)
+from typing import Final
 
 _ATTRIBUTE: Final = "_raftify_blamed"
 _ROW_ATTRIBUTE: Final = "_raftify_blamed_row"
 
 
-def blame(name: str, error: E) -> E:
+def blame[E: Exception](name: str, error: E) -> E:
     setattr(error, _ATTRIBUTE, name)
     return error
 
@@ -23,7 +19,7 @@ def blamed_name(error: BaseException) -> str | None:
     return name
 
 
-def blame_row(row: str | None, error: E) -> E:
+def blame_row[E: Exception](row: str | None, error: E) -> E:
     """Records the row at which a migration has failed. The first one stays, because it is the closest to the cause."""
     if row is not None:
         vars(error).setdefault(_ROW_ATTRIBUTE, row)

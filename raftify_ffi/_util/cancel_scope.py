@@ -1,14 +1,10 @@
 """`CancelScope`: a cancellable section of a task, which raises the reason instead of `CancelledError` on exit."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import sys
 from collections.abc import Awaitable, Collection
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class CancelScope:
@@ -90,7 +86,7 @@ async def cancel_all(tasks: Collection[asyncio.Future[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def shielded(task: asyncio.Future[T]) -> T:
+async def shielded[T](task: asyncio.Future[T]) -> T:
     """Returns the result of the task, which keeps running if the caller is cancelled. Its owner must then retrieve it.
 
     Use this instead of `asyncio.shield`. Since Python 3.14, that function logs the exception of an abandoned task,
@@ -104,7 +100,7 @@ async def shielded(task: asyncio.Future[T]) -> T:
         del task  # it holds the error, whose traceback holds this frame
 
 
-async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
+async def within_seconds[T](limit: float | None, work: Awaitable[T]) -> T:
     """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
 
     Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
@@ -112,7 +108,7 @@ async def within_seconds(limit: float | None, work: Awaitable[T]) -> T:
     """
     task = asyncio.ensure_future(work)
     if not await finishes(task, limit):
-        raise asyncio.TimeoutError
+        raise TimeoutError
     try:
         return task.result()
     finally:

@@ -1,7 +1,5 @@
 """Canonicalizes values that contain sets, so that they encode identically on every node."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Callable

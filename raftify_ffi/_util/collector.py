@@ -1,15 +1,11 @@
 """Keeps bulk work from triggering long pauses of Python's cyclic garbage collector."""
 
-from __future__ import annotations
-
 import gc
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 #: More than the objects that a step holds. The unusual value distinguishes it from an application's threshold.
 _PAUSE_THRESHOLD: Final = 200_003
@@ -20,7 +16,7 @@ def _find_untrack() -> Callable[[object], None]:
         import ctypes
 
         return ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-    except (ImportError, AttributeError):  # this build of Python does not expose its C API
+    except ImportError, AttributeError:  # this build of Python does not expose its C API
         return lambda _: None
 
 
@@ -92,7 +88,7 @@ collections_paused: Final = _Pause()
 os.register_at_fork(after_in_child=collections_paused.after_fork)
 
 
-def without_collections(steps: Iterator[T]) -> Iterator[T]:
+def without_collections[T](steps: Iterator[T]) -> Iterator[T]:
     """Runs each step with collections postponed.
 
     The temporary objects of a step are freed by its end. If a collection saw them, they would count as long-lived,

@@ -4,8 +4,6 @@ Names, values and error messages come from users and other nodes. Unescaped, the
 window title or forge a log line.
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 from typing import Final

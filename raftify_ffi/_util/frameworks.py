@@ -1,7 +1,5 @@
 """Explains that the framework of an adapter is missing, or has an unsupported version."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import inspect

@@ -1,7 +1,5 @@
 """The parts of `monkey_patching.py` that need gevent. Import this only if the program has patched."""
 
-from __future__ import annotations
-
 from _thread import RLock
 from collections.abc import Callable
 from typing import Any

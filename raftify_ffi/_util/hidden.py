@@ -1,7 +1,5 @@
 """`Hidden`: the text of a secret or token, in a form that cannot end up in a log or a pickle by accident."""
 
-from __future__ import annotations
-
 from typing import Final, NoReturn
 
 #: The variable that the engine reads in place of each setting.

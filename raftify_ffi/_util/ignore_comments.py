@@ -1,7 +1,5 @@
 """Recognises the comments `# raftify: ignore[name]`, which turn off a warning."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -4,8 +4,6 @@ A deployment may replace them long before this process starts its node, as in a 
 worker. Python keeps no source, so the definition of a replicated class records their checksums.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

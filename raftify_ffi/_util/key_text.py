@@ -2,8 +2,6 @@
 from a secret store often holds the text where its path belongs.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

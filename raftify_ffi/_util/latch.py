@@ -5,18 +5,13 @@ thread. A `concurrent.futures.Future` can lose a callback if a signal handler se
 that callback.
 """
 
-from __future__ import annotations
-
 import asyncio
 from _thread import RLock
-from typing import Generic, TypeVar
 
 from .threads import resolve, tell
 
-T = TypeVar("T")
 
-
-class Latch(Generic[T]):
+class Latch[T]:
     """A write-once value. `set` is thread-safe, and only the first call has an effect.
 
     The lock is reentrant, because a signal handler or finalizer may interrupt its holder. One such finalizer is the
@@ -62,7 +57,7 @@ class Latch(Generic[T]):
                     if timer is not None:
                         timer.cancel()
             if not self._value:
-                raise asyncio.TimeoutError
+                raise TimeoutError
         finally:
             with self._lock:
                 if waiter in self._waiters:

@@ -3,16 +3,12 @@
 They are accepted wherever a coroutine is, for example by `create_task`.
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Coroutine, Generator
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class Call(Coroutine[Any, Any, T]):
+class Call[T](Coroutine[Any, Any, T]):
     """A call that has not started yet. Each `await` makes the call again; a task runs it once."""
 
     __slots__ = ("_steps",)

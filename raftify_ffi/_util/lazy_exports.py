@@ -1,7 +1,5 @@
 """Package attributes that are imported on first use (PEP 562), so that a program loads only the parts it needs."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from importlib import import_module

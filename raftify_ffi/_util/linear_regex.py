@@ -5,8 +5,6 @@ classes change between Python versions. This matcher takes linear time, and uses
 It decides the outcomes of commands, so its results and limits must never change.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect
 from collections.abc import Callable

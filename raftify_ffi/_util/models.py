@@ -4,8 +4,6 @@ A model is stored as a map of its fields, sorted by name. If some of them are no
 `UNSET_KEY` follows with their sorted names.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Their paths show that, except in a frozen program, where all modules are in one directory.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import sysconfig

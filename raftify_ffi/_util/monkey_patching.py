@@ -12,8 +12,6 @@ A program may patch at any time, even after a client has started, so nothing her
 imported once the program has patched.
 """
 
-from __future__ import annotations
-
 import _thread
 import builtins
 import logging

@@ -1,7 +1,5 @@
 """Converts numpy's numbers to Python's, without importing numpy."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 #: By the `dtype.kind` of a numpy scalar.

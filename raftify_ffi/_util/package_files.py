@@ -1,7 +1,5 @@
 """Where the package's files are: in an installation, in the source tree, or in a program that PyInstaller has frozen."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

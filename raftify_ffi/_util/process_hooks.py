@@ -5,8 +5,6 @@ package reserves its place when it is imported: an application's later handlers 
 create new ones in a forked child.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 from collections.abc import Callable

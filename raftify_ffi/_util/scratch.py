@@ -1,7 +1,5 @@
 """Temporary directories for copies of a user's data. The next process deletes those that a killed one has left."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -9,8 +9,6 @@ action, that write would kill the process. `tell` therefore blocks SIGPIPE durin
 the signal mask that they inherit: any of them may run the application's code, whose child processes would inherit it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -18,11 +16,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .monkey_patching import RealThread, mark_own_thread, original, own_thread, run_in_greenlet
 
-T = TypeVar("T")
 Thread = threading.Thread | RealThread
 
 #: How long process exit waits for threads that are inside the library, in seconds.
@@ -81,7 +78,9 @@ def resolve(future: asyncio.Future[Any], value: Any = None, error: BaseException
         future.set_result(value)
 
 
-async def in_thread(work: Callable[[], T], then: Callable[[], None] = lambda: None, *, is_essential: bool = False) -> T:
+async def in_thread[T](
+    work: Callable[[], T], then: Callable[[], None] = lambda: None, *, is_essential: bool = False
+) -> T:
     """Runs `work()` on a new thread, and returns its result or raises its exception.
 
     If the caller is cancelled, the thread still runs to completion. `then` is always called on the thread after the

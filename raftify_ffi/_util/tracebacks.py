@@ -1,7 +1,5 @@
 """Frees what a handled exception still holds."""
 
-from __future__ import annotations
-
 
 def drop_tracebacks(error: BaseException | None) -> None:
     """Drops the tracebacks of an exception and of its contexts.

@@ -12,8 +12,6 @@ Invariants:
   imports only what it uses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

@@ -1,7 +1,5 @@
 """Follows an activation, which takes as long as the nodes need to convert their state."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Sequence

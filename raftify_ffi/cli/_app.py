@@ -4,8 +4,6 @@ Each command is declared next to its implementation, in a module that lists it i
 only when the command is needed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -184,9 +182,9 @@ def execute(args: Sequence[str]) -> int:
         return _fail(f"{error.format_message().rstrip('.')}{_usage_hint(error)} (see: {where} --help)", ExitCode.USAGE)
     except click.ClickException as error:
         return _fail(error.format_message(), ExitCode.FAILURE)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return _fail("interrupted", ExitCode.INTERRUPTED)
-    except (ReaderHasEnough, BrokenPipeError):
+    except ReaderHasEnough, BrokenPipeError:
         _render.discard_output()
         return ExitCode.OK
     except Exception as error:

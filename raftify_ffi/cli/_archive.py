@@ -1,7 +1,5 @@
 """The `archive` group, and `archive run`, which backs up a cluster continuously."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextlib import ExitStack, closing

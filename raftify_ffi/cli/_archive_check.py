@@ -1,7 +1,5 @@
 """The commands `archive list` and `archive verify`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

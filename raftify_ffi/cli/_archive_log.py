@@ -1,7 +1,5 @@
 """The command `archive log`, which lists the writes around a time."""
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Collects a base backup and the log after it in temporary files, and checks that each entry would apply."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """The commands `archive restore` and `archive export`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

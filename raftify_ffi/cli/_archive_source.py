@@ -1,7 +1,5 @@
 """What the commands that read an archive share: its periods, choosing one, and reading its chunks."""
 
-from __future__ import annotations
-
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

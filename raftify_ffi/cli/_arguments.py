@@ -1,7 +1,5 @@
 """Checks that apply to the command line of every command: misplaced options, and paths."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Backups on stdin and stdout. The library reads and writes only files, so both pass through a temporary file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,13 +1,11 @@
 """The commands for when data are at stake: `snapshot create`, `save`, `inspect` and `restore`, `check`, and
 `recover`. Nothing that is there is changed by them: what they write has a name of its own."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -512,7 +510,7 @@ def class_of(head: str | None) -> dict[str, Any] | None:
         read = head_of(bytes.fromhex(head or ""))
     except FormatTooNew as error:
         raise CliError(one_line(error), code_of(error)) from error
-    except (ValueError, LookupError, TypeError, RecursionError, RaftError):
+    except ValueError, LookupError, TypeError, RecursionError, RaftError:
         return None
     return {"name": read["class"], "version": read["version"]}
 
@@ -526,8 +524,8 @@ def time_text(time_us: int) -> str:
     if not time_us:  # nothing has been committed yet since the cluster began
         return "at an unknown time"
     try:
-        return datetime.fromtimestamp(time_us / 1e6, timezone.utc).strftime("%Y-%m-%d %H:%M:%S UTC")
-    except (ValueError, OverflowError, OSError):
+        return datetime.fromtimestamp(time_us / 1e6, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    except ValueError, OverflowError, OSError:
         return "at an unknown time"
 
 

@@ -1,7 +1,5 @@
 """The `build-flags` command, which lets programs in other languages use the package's headers and library."""
 
-from __future__ import annotations
-
 import json
 import re
 

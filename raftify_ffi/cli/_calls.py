@@ -5,8 +5,6 @@ values by the types of the class.
 `query` and `watch` also ask stores of bytes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress

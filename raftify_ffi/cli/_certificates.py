@@ -4,8 +4,6 @@ Keys are never overwritten, and existing files are kept. You can therefore rerun
 reissue a certificate that you have deleted.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import os
@@ -153,7 +151,7 @@ def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) 
 
     try:
         return certificate.public_key() == key.public_key()
-    except (UnsupportedAlgorithm, ValueError):
+    except UnsupportedAlgorithm, ValueError:
         return False
 
 
@@ -164,7 +162,7 @@ def _is_ca(certificate: x509.Certificate) -> bool:
         return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
         return certificate.version == x509.Version.v1  # old roots have no extensions
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return False
 
 
@@ -174,7 +172,7 @@ class Authority:
     def __init__(self, directory: Path, days: int) -> None:
         self.directory = directory
         self._days = days
-        self._now = datetime.datetime.now(datetime.timezone.utc)
+        self._now = datetime.datetime.now(datetime.UTC)
         key, made = self._key("ca")
         if (directory / "ca.pem").exists():
             trusted = _read_certificates(directory / "ca.pem")

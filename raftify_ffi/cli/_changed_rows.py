@@ -1,7 +1,5 @@
 """Shows a datastore's log entries with the rows that they change. Their types are in the snapshot and the log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path

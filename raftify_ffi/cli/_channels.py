@@ -1,7 +1,5 @@
 """The group `channel`: publish and subscribe."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final

@@ -1,14 +1,12 @@
 """Connecting to running nodes: addresses, certificates, and the calls that several commands share."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -24,7 +22,6 @@ from ._exit import CliError, ExitCode, InvalidAddress, InvalidUsage, one_line
 if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
 
-T = TypeVar("T")
 
 #: Marks the errors about a node's limit of connections, which have no code of their own in any release.
 CONNECTION_LIMIT_ADVICE: Final = "close some (one client per process is enough)"
@@ -105,7 +102,7 @@ async def probe(addr: str, timeout: float) -> None:
     host, port = parse_addr(addr)
     try:
         _, writer = await within_seconds(timeout, asyncio.open_connection(host, port))
-    except (TimeoutError, asyncio.TimeoutError) as error:
+    except TimeoutError as error:
         raise CliError(
             f"{addr}: no answer within {timeout:g} s; check the address and the network, or raise --timeout",
             ExitCode.NO_CONNECTION,
@@ -183,7 +180,9 @@ async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeou
     return now.leader_id if now.term > before.term else None
 
 
-def change(addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False) -> T:
+def change[T](
+    addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]], *, session: bool = False
+) -> T:
     """Makes one call through a client of the nodes at `addr`, which finds the leader automatically. Within a session,
     a command is applied at most once, however often it is retried."""
 
@@ -194,7 +193,7 @@ def change(addr: str, timeout: float, call: Callable[[RaftServiceClient], Awaita
     return asyncio.run(work())
 
 
-async def after_bootstrap(timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
+async def after_bootstrap[T](timeout: float, ask: Callable[[float], Awaitable[T]]) -> T:
     """Retries a call while a new cluster has no state yet. `ask` gets the seconds that are left."""
     begun = time.monotonic()
     while True:

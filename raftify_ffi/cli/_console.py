@@ -1,7 +1,5 @@
 """The console that prints tables and styled text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from rich.console import Console, ConsoleOptions, RenderableType

@@ -1,7 +1,5 @@
 """The group `counter`: shared counters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

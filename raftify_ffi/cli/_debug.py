@@ -1,7 +1,5 @@
 """The groups `debug` and `describe`, with their commands for a running node. `_persisted` has those for a directory."""
 
-from __future__ import annotations
-
 import asyncio
 
 import click

@@ -1,7 +1,5 @@
 """`--decode module:Class`: the way in which the bytes of a command become readable."""
 
-from __future__ import annotations
-
 import base64
 import importlib
 import math

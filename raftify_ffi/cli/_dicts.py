@@ -1,7 +1,5 @@
 """The commands for shared dicts."""
 
-from __future__ import annotations
-
 import json
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Describes differences between the members' states, replaced states and unfinished repairs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

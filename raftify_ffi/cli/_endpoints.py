@@ -4,8 +4,6 @@ Only the shape of the first argument decides whether it is the address. The numb
 forgotten argument cannot send a command to another cluster.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,8 +1,6 @@
 """The exit codes, and the functions that turn a failure into one line on stderr and one of the
 codes. The help of `raftify_cli` lists the codes with their texts from here."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What `status` and `health` say about the expiry of the nodes' certificates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ forward to the program's process group. The guard replies with the program's pro
 It imports only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """The commands `status` and `health`. `_status` collects and assesses the status of the members."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

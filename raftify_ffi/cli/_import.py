@@ -1,8 +1,6 @@
 """`import`: the command that converts a directory of the crate raftify 0.1.x into one of this
 library."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the lines of a JSON Lines file, however an editor or a shell has saved it."""
 
-from __future__ import annotations
-
 import io
 import re
 import sys

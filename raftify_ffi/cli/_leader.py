@@ -1,7 +1,5 @@
 """The group `leader`: showing the leader and transferring leadership."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Describes a cluster's library format."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The group `limiter`: rate limiters."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import click

@@ -1,7 +1,5 @@
 """The commands for locks and other leases. `lock` and `elect` run a program while holding a lock or leadership."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Sequence

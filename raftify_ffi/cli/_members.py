@@ -1,7 +1,5 @@
 """The group `member`: listing and changing the members of a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Takes backups from running nodes. An outvoted node provides one only if the command names no other address."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +22,7 @@ def warn_if_outvoted(addr: str, timeout: float) -> bool:
 
     try:
         status = asyncio.run(node_status(addrs[0], min(timeout, _STATUS_TIMEOUT_S)))
-    except (CliError, RaftError):
+    except CliError, RaftError:
         return False  # the command itself reports what is wrong, or waits longer
 
     if status.outvoted is not None:

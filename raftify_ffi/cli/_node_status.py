@@ -1,7 +1,5 @@
 """Asks one node for its status."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any

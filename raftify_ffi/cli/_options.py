@@ -1,17 +1,13 @@
 """The options and arguments that several commands share."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from .._ffi.durations import to_seconds
 from . import _endpoints
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _address(name: str, **settings: Any) -> Callable[[Any], Any]:
@@ -19,7 +15,7 @@ def _address(name: str, **settings: Any) -> Callable[[Any], Any]:
     return lambda command: click.argument(name, cls=_endpoints.Address, **settings)(command)
 
 
-def combined(*decorators: Callable[[F], F]) -> Callable[[F], F]:
+def combined[F: Callable[..., Any]](*decorators: Callable[[F], F]) -> Callable[[F], F]:
     def apply(function: F) -> F:
         for decorator in reversed(decorators):
             function = decorator(function)

@@ -1,12 +1,10 @@
 """The options and the output of commands that list things a page at a time."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -16,7 +14,6 @@ from ._exit import CliError
 if TYPE_CHECKING:
     from ..kit import Shared
 
-T = TypeVar("T")
 
 #: The most rows that one query asks for.
 MAX_ROWS: Final = 10_000
@@ -42,7 +39,7 @@ options = _options.combined(
 
 
 @contextmanager
-def page(
+def page[T](
     addr: str,
     limit: int,
     read: Callable[[Shared, int], Awaitable[list[T]]],

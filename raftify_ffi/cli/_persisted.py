@@ -1,8 +1,6 @@
 """The commands that show what a node's directory holds: `debug persisted`, `persisted-all` and
 `entries`, `describe logs` and `metadata`. They only read, and may be used while the node runs."""
 
-from __future__ import annotations
-
 import os
 import reprlib
 from collections.abc import Mapping

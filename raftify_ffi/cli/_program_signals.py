@@ -1,7 +1,5 @@
 """Signals that arrive while `lock`, `elect` or `queue work` supervises a program."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -4,8 +4,6 @@ Such a program never outlives its reason. It is killed with its steps if the cal
 cancelled, and also if `raftify_cli` itself is killed (`_guard.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

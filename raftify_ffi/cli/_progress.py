@@ -1,7 +1,5 @@
 """Shows the progress of long commands on stderr."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

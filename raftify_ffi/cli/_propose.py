@@ -1,7 +1,5 @@
 """The command `propose`, for a store of bytes."""
 
-from __future__ import annotations
-
 import click
 
 from . import _arguments, _cluster, _decode, _options, _render

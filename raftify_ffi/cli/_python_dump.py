@@ -4,8 +4,6 @@ It has no header, and a script may start in the same way. A script must keep its
 only a text that has a dump's form throughout counts as one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The commands for shared queues and their timers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """The group `quota`: showing and changing the quotas of the cluster and of its prefixes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `rehearse` reports about a replay, and about the release of a datastore."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 

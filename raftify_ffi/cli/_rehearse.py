@@ -1,7 +1,5 @@
 """The command `raftify_cli rehearse`: checks a release that is about to be deployed, with or without a real log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 

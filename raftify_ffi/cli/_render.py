@@ -4,8 +4,6 @@ their text unchanged.
 Importing `rich` is slow, so only the functions that need it do that.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The commands `secret new` and `secret token`."""
 
-from __future__ import annotations
-
 import click
 
 from ._certificates import CLIENT_ROLES

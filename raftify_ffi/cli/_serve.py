@@ -1,7 +1,5 @@
 """The command `serve`, which runs a node with the kit or an SQLite database."""
 
-from __future__ import annotations
-
 import resource
 from contextlib import suppress
 from dataclasses import replace

@@ -1,12 +1,10 @@
 """The log of `serve`, as text or as JSON."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from .._ffi.logs import raft_log, shown_on_stderr
 
@@ -14,7 +12,7 @@ from .._ffi.logs import raft_log, shown_on_stderr
 class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         fields = {
-            "time": datetime.fromtimestamp(record.created, timezone.utc).isoformat(timespec="milliseconds"),
+            "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),

@@ -1,7 +1,5 @@
 """The sources of the options of `serve`: the command line, the environment, and the table `[serve]` of its file."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Mapping

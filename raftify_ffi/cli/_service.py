@@ -1,11 +1,9 @@
 """Connects commands to the kit of a cluster that `raftify_cli serve` runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from .._model.url import is_url
 from . import _cluster
@@ -13,7 +11,6 @@ from . import _cluster
 if TYPE_CHECKING:
     from ..kit import Shared
 
-T = TypeVar("T")
 
 #: The seconds within which a node has to accept the first connection.
 _CONNECT_TIMEOUT_S: Final = 5.0
@@ -31,7 +28,7 @@ async def connected(addr: str) -> AsyncIterator[Shared]:
         yield shared
 
 
-def ask(addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
+def ask[T](addr: str, work: Callable[[Shared], Awaitable[T]]) -> T:
     """Runs `work` on the kit, and returns its result."""
 
     async def run() -> T:

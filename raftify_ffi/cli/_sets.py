@@ -1,7 +1,5 @@
 """The group `sets`: shared sets. The command `set` writes a key of a dict."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """The table of how the nodes share out their memory and disk."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """`raftify_cli sql`: statements, a shell and imports for a cluster of `SqliteStore`s."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

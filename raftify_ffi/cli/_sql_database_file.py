@@ -1,7 +1,5 @@
 """Opens the SQLite database that an import reads, in its last committed state and without changing it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

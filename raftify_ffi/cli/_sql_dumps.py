@@ -1,7 +1,5 @@
 """Writes SQL dumps, and imports dumps and SQLite database files in chunks."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sqlite3

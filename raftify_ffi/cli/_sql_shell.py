@@ -1,7 +1,5 @@
 """The SQL shell: `raftify_cli sql ADDR` without a statement."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex
@@ -190,7 +188,7 @@ def _described(error: RaftError | CliError) -> tuple[str, ExitCode]:
 def _suggesting_import() -> Iterator[None]:
     try:
         yield
-    except (RaftError, CliError):
+    except RaftError, CliError:
         _render.line(
             "note: the input ran as a script, with foreign keys enforced; if it is a dump, load it with `--import -`",
             err=True,

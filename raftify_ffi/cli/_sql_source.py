@@ -1,7 +1,5 @@
 """`Source`: the input of an import or a script, however it was compressed or encoded."""
 
-from __future__ import annotations
-
 import codecs
 import gzip
 import io

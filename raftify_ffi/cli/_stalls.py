@@ -3,13 +3,11 @@
 A command that hangs looks like one that is slow, and a lost majority like a slow restart, so these only cause a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from .._errors import RaftError
 from .._util.cancel_scope import cancel_all
@@ -21,7 +19,6 @@ if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
     from .._model.status import Status
 
-T = TypeVar("T")
 
 #: A healthy cluster can pause for longer than `--timeout`, for an election, a restart or a slow command.
 _WARNING_DELAY_S: Final = 15.0
@@ -71,7 +68,7 @@ async def wait_until_caught_up(addr: str, status: NodeStatus, timeout: float) ->
         status = await node_status(addr, timeout)
 
 
-async def with_stall_warnings(client: RaftServiceClient, what: str, work: Awaitable[T], timeout: float) -> T:
+async def with_stall_warnings[T](client: RaftServiceClient, what: str, work: Awaitable[T], timeout: float) -> T:
     """Awaits the work, and says why if the cluster does not advance."""
     watchdog = asyncio.ensure_future(_warn_of_stalls(client, what, timeout))
     try:

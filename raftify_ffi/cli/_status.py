@@ -1,7 +1,5 @@
 """The state of a whole cluster: what its nodes answer, whether it is healthy, and what to do if not."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

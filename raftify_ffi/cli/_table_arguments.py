@@ -1,20 +1,16 @@
 """The arguments of `raftify_cli table`: where the data is, and keys and values as they are typed in a shell."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from .._replicated.api.inspection import InvalidValue, MalformedJson, json_line, parse_json
 from . import _arguments, _endpoints, _options
 from ._exit import InvalidUsage
-
-T = TypeVar("T")
 
 _FIELD_NAME: Final = re.compile(r"\w+(\.\w+)*")
 _NEGATIVE_VALUE: Final = re.compile(r"-(\d|Infinity|P)")
@@ -68,7 +64,7 @@ class TableCommand(click.Command):
         return rest
 
 
-def typed(name: str, word: str, convert: Callable[[Any], T]) -> T:
+def typed[T](name: str, word: str, convert: Callable[[Any], T]) -> T:
     """Converts a word as JSON, and if that does not fit the type, as a string. `name` stands for it in errors."""
     try:
         return _converted(word, convert)
@@ -76,7 +72,7 @@ def typed(name: str, word: str, convert: Callable[[Any], T]) -> T:
         raise InvalidUsage(error.describe(name)) from None
 
 
-def _converted(word: str, convert: Callable[[Any], T]) -> T:
+def _converted[T](word: str, convert: Callable[[Any], T]) -> T:
     try:
         return convert(parse_json(word))
     except InvalidValue as error:

@@ -1,7 +1,5 @@
 """`raftify_cli table export`: writes a state as JSON Lines."""
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -6,8 +6,6 @@ An export has everything that is stored, but a new cluster has only what its cla
 the class lists in `retired=`, unless the cluster still stores that, and reports it.
 """
 
-from __future__ import annotations
-
 import json
 import marshal
 import tempfile

@@ -1,7 +1,5 @@
 """Shows rows to people. They arrive in their JSON form, and nothing in them is taken for markup or a control sequence."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import textwrap

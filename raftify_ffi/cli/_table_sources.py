@@ -1,7 +1,5 @@
 """The places from which `raftify_cli table` reads: a cluster, a backup, or a node's directory."""
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 import os
@@ -9,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from .._bridge.recording import recorded
 from .._ffi.offline import extract_state
@@ -19,8 +17,6 @@ from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _node_backups, _persisted, _progress, _render, _table_arguments
 from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe
 from ._temporary import temporary_directory
-
-T = TypeVar("T")
 
 #: The suffix of a backup while the library is writing it.
 _UNFINISHED: Final = ".part"
@@ -94,7 +90,7 @@ class _Loop:
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
 
-    def run(self, call: Awaitable[T]) -> T:
+    def run[T](self, call: Awaitable[T]) -> T:
         task = asyncio.ensure_future(call, loop=self._loop)
         try:
             return self._loop.run_until_complete(task)

@@ -1,7 +1,5 @@
 """`raftify_cli table`: shows, exports and repairs the tables of a class, without the application's code."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

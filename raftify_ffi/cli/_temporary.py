@@ -1,7 +1,5 @@
 """A temporary directory for a copy of the user's data, which a signal must not leave behind."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sys

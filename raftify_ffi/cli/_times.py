@@ -1,10 +1,8 @@
 """Reads points in time and periods as people type them. Times are microseconds since 1970, as in the log."""
 
-from __future__ import annotations
-
 import math
 import re
-from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Any, Final
 from zoneinfo import ZoneInfo, available_timezones
 
@@ -12,7 +10,7 @@ import click
 
 from .._ffi.durations import to_seconds
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _FORMS: Final = "write it like '2026-12-29 14:05', '2026-12-29 14:05:30 Europe/Berlin', 2026-12-29T13:05Z or '10m ago'"
 # `datetime.fromisoformat` accepts few of these forms, and fewer before Python 3.11.
@@ -80,7 +78,7 @@ class Time(click.types.IntParamType):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
-            return (parse_time(value, datetime.now(timezone.utc)) - _EPOCH) // _MICROSECOND
+            return (parse_time(value, datetime.now(UTC)) - _EPOCH) // _MICROSECOND
         except (ValueError, OverflowError, OSError) as error:
             self.fail(f"{value!r}: {error}", param, ctx)
 
@@ -152,7 +150,7 @@ def _microseconds(fraction: str | None) -> int:
 def _zone(name: str) -> tzinfo | None:
     """Returns None for the local zone. An abbreviation such as CST has several meanings, so it must be the local one."""
     if name.upper() in ("Z", "UTC", "GMT"):
-        return timezone.utc
+        return UTC
     if (offset := _OFFSET.fullmatch(name)) and int(offset[2]) < 24:
         return timezone(int(f"{offset[1]}1") * timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0)))
     if not name or name.isalpha():
@@ -169,7 +167,7 @@ def _only_instant(clock: datetime, zone: tzinfo | None, abbreviation: str) -> da
     """Returns when the clocks of a zone showed this time. Daylight saving time can repeat or skip one."""
     # Unlike `astimezone`, `timestamp` treats `fold` alike for local and other zones in every Python version.
     stamps = sorted({clock.replace(tzinfo=zone, fold=fold, microsecond=0).timestamp() for fold in (0, 1)})
-    guesses = [datetime.fromtimestamp(stamp, timezone.utc).replace(microsecond=clock.microsecond) for stamp in stamps]
+    guesses = [datetime.fromtimestamp(stamp, UTC).replace(microsecond=clock.microsecond) for stamp in stamps]
     found = [shown for guess in guesses if (shown := guess.astimezone(zone)).replace(tzinfo=None) == clock]
     if not found:
         raise ValueError("the clocks skipped this time when they were set forward; give an offset such as +01:00")
@@ -181,4 +179,4 @@ def _only_instant(clock: datetime, zone: tzinfo | None, abbreviation: str) -> da
     if len(found) > 1:
         choices = " or ".join(one.isoformat() for one in found)
         raise ValueError(f"this time occurred twice, because the clocks were set back; choose {choices}")
-    return found[0].astimezone(timezone.utc)
+    return found[0].astimezone(UTC)

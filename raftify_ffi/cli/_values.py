@@ -1,7 +1,5 @@
 """The value that a command stores: from its last argument, a file or stdin."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

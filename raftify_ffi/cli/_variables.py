@@ -1,7 +1,5 @@
 """The environment variables of options, and the check for variables that nothing reads."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

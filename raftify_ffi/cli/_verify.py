@@ -1,11 +1,9 @@
 """The commands `verify`, `repair` and `acknowledge`, which compare the members' states and handle differences."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -19,7 +17,6 @@ if TYPE_CHECKING:
     from .._client.client import RaftServiceClient
     from .._model.digests import CheckProgress, RepairStatus
 
-T = TypeVar("T")
 
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
@@ -37,7 +34,7 @@ def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
     return view, newest
 
 
-def _follow(addr: str, what: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+def _follow[T](addr: str, what: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
     """Makes a call that lasts as long as the cluster works on it."""
     try:
         return _cluster.change(

@@ -1,7 +1,5 @@
 """The `version` command group: the package's version, and the versions of a cluster's state machine."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any

@@ -1,8 +1,6 @@
 """The command `raftify_cli status --watch`: the status of a cluster, refreshed every second, with rates
 and the last changes. Its keys are in `_watch_keys`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The keys of `raftify_cli status --watch`, and the lines at the bottom that name them and say what they did."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

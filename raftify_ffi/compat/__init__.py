@@ -6,8 +6,6 @@ The API of earlier versions is in `raftify_ffi` itself. docs/guides/raftify-py.m
 needs, and what behaves differently.
 """
 
-from __future__ import annotations
-
 from .._errors import (
     ApplyError,
     DecodingError,

@@ -1,7 +1,5 @@
 """The abstract base classes of raftify-py."""
 
-from __future__ import annotations
-
 import abc
 
 

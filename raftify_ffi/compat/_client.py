@@ -1,7 +1,5 @@
 """`RaftServiceClient` with the return values and accepted command types of raftify-py."""
 
-from __future__ import annotations
-
 import json
 
 from .._client import client as _client

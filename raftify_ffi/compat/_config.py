@@ -1,7 +1,5 @@
 """`Config` and `RaftConfig` with the argument order, values and accessors of raftify-py."""
 
-from __future__ import annotations
-
 import copy
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The enums of raftify-py. Their members print as their names, and have the same values as in `raftify_ffi`."""
 
-from __future__ import annotations
-
 import enum
 
 from .._legacy import messages as _types

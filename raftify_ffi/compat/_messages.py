@@ -1,8 +1,6 @@
 """The message types of raftify-py's compiled module. An unset field is an empty object, and bytes may be given as a
 list of integers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`RaftNode` with the return values and accepted command types of raftify-py."""
 
-from __future__ import annotations
-
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._legacy.aliases import also
 from .._node import legacy_handle as _handle

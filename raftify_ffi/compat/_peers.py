@@ -1,7 +1,5 @@
 """The peers and tickets of raftify-py. Here, host names are kept unresolved, and looked up on each connection."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

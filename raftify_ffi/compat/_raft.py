@@ -1,12 +1,10 @@
 """`Raft` as in raftify-py 0.1.29 and later."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os
 from collections.abc import Generator, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .._ffi.durations import Duration
 from .._ffi.logs import loggers_of
@@ -22,11 +20,8 @@ from .._util.lazy_call import Call
 from ._node import RaftNode
 from ._peers import ClusterJoinTicket, as_ticket, ticket_for
 
-S = TypeVar("S")
-T = TypeVar("T")
 
-
-class Raft(_node.Raft[S]):
+class Raft[S](_node.Raft[S]):
     """A node of a Raft cluster, as in raftify-py.
 
     `run()` starts the node when it is called, even if it is awaited later:
@@ -63,7 +58,7 @@ class Raft(_node.Raft[S]):
 
     @classmethod
     @also(addr="raft_addr")
-    def bootstrap(
+    def bootstrap[T](
         cls, node_id: int, raft_addr: str, fsm: T, config: Config | None = None, logger: object = None
     ) -> Raft[T]:
         """Creates a node. Call `run()` to start it.
@@ -95,7 +90,7 @@ class Raft(_node.Raft[S]):
 
     @classmethod
     @also(addr="raft_addr", fsm="store", config="cfg")
-    def build(  # type: ignore[override]  # it takes `config` as an alias
+    def build[T](  # type: ignore[override]  # it takes `config` as an alias
         cls,
         node_id: int,
         raft_addr: str,
@@ -116,7 +111,7 @@ class Raft(_node.Raft[S]):
 
     @classmethod
     @also(addr="raft_addr")
-    def bootstrap_cluster(
+    def bootstrap_cluster[T](
         cls,
         node_id: int,
         raft_addr: str,
@@ -188,7 +183,7 @@ class _Run(Call[None]):
     def __init__(self, task: asyncio.Task[None]) -> None:
         self._task = task
 
-    def __await__(self) -> Generator[Any, Any, None]:
+    def __await__(self) -> Generator[Any, Any]:
         return self._task.__await__()
 
     def throw(self, *raised: Any) -> Any:

@@ -1,7 +1,5 @@
 """Tells an outage from a wrong configuration, at startup and in later calls."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -42,7 +40,7 @@ def connection_errors() -> Iterator[None]:
     """Raises an outage as a `ConnectionError`. It also works as a decorator."""
     try:
         yield
-    except (ClusterUnavailable, ClusterMismatch, TlsError):  # the last two remain until an operator acts
+    except ClusterUnavailable, ClusterMismatch, TlsError:  # the last two remain until an operator acts
         raise
     except RaftError as error:
         if not is_unavailable(error):

@@ -1,7 +1,5 @@
 """Lets an adapter use a new command, and fall back to older ones until the cluster has been upgraded."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

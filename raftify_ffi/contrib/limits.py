@@ -11,8 +11,6 @@ A hit is one command. Library format 2 lacks those for the last two strategies, 
 same keys. Clients of 0.2.0 always do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

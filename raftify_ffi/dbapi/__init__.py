@@ -9,8 +9,6 @@ Example:
     ```
 """
 
-from __future__ import annotations
-
 from datetime import datetime as Timestamp
 from sqlite3 import (
     PARSE_COLNAMES,

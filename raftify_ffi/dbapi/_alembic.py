@@ -4,8 +4,6 @@ Alembic chooses its implementation by the dialect's name, which we share with `s
 replaces the one for SQLite with a subclass that differs only for our driver.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from alembic.ddl.impl import DefaultImpl

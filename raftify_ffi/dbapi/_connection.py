@@ -1,14 +1,12 @@
 """PEP 249's connection and cursor. Transactions are managed by `_sql/client/sessions.py`."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sqlite3
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from .._calls.call_marks import LATEST
 from .._calls.read_scope import ReadScope, scope_began
@@ -30,7 +28,6 @@ from ._url import parse_url
 if TYPE_CHECKING:
     from .._sql.local.queries import LocalQueries
 
-T = TypeVar("T")
 RowFactory = Callable[[Any, tuple[Any, ...]], Any]
 
 #: The default of `Connection.autocommit`, with the value that `sqlite3` has had since Python 3.12.
@@ -182,7 +179,7 @@ class Connection:
         if self._closed:
             raise sqlite3.ProgrammingError(CLOSED)
 
-    def _call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    def _call[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         if self._closed:
             raise sqlite3.ProgrammingError(CLOSED)
         try:

@@ -1,7 +1,5 @@
 """`detect_types`: applies the converters of `sqlite3.register_converter` to a result."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

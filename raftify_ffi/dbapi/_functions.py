@@ -4,8 +4,6 @@ They never run, because SQL runs on the nodes. A statement that needs one fails 
 name. So a definition that would replace one of SQLite's own is rejected, unless the nodes replace it too.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sqlite3

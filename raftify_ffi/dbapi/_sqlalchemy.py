@@ -1,13 +1,11 @@
 """The SQLAlchemy dialect, for sync and asyncio engines. pyproject.toml registers it as `raftify` and `sqlite+raftify`."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import sqlite3
 import sys
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from .. import dbapi
 from .._ffi.durations import Duration
@@ -25,7 +23,6 @@ with requiring("sqlalchemy"):
     from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
     from sqlalchemy.util import await_only
 
-T = TypeVar("T")
 
 #: The attributes that SQLAlchemy lowers for an old SQLite, with the version that lifts the limit and their value before.
 _VERSION_LIMITS: Final = {
@@ -105,7 +102,7 @@ def _support_alembic(*_: object) -> None:
 class _GreenletSession(BlockingSession):
     """Waits without blocking the event loop, from the greenlet in which SQLAlchemy calls the driver."""
 
-    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    def call[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         return await_only(self.call_async(work))
 
     def close(self, *, wait: bool = False) -> None:

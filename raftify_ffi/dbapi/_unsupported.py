@@ -1,11 +1,7 @@
 """Rejects the attributes of `sqlite3` that this driver lacks. Python would let you set them, without any effect."""
 
-from __future__ import annotations
-
 import sqlite3
-from typing import Final, NoReturn, TypeVar
-
-C = TypeVar("C", bound=type)
+from typing import Final, NoReturn
 
 _NEEDS_LOCAL_CONNECTION: Final = (
     *("backup", "blobopen", "deserialize", "enable_load_extension", "getconfig", "getlimit"),
@@ -32,7 +28,7 @@ class _Rejected:
         raise UnsupportedAttribute(self._message)
 
 
-def rejecting_unsupported(cls: C) -> C:
+def rejecting_unsupported[C: type](cls: C) -> C:
     """Decorates the connection and the cursor. Applications can still add attributes with other names."""
     for name in _NEEDS_LOCAL_CONNECTION:
         reason = "it needs a local SQLite connection; open a node's file with sqlite3 to read it"

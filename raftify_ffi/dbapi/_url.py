@@ -1,7 +1,5 @@
 """Turns a connection URL, such as `raftify://ann:7001?node=bob:7001&foreign_keys=on`, into a session's settings."""
 
-from __future__ import annotations
-
 from sqlite3 import ProgrammingError
 from typing import Final
 

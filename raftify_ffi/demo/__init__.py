@@ -16,6 +16,4 @@ The demo is an ordinary application of this package, so you can copy from it:
 Nothing here is public API. Names can change in any release.
 """
 
-from __future__ import annotations
-
 __all__: list[str] = []

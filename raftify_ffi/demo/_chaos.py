@@ -1,7 +1,5 @@
 """The "Random faults" switch: injects or repairs a fault every few seconds."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Final

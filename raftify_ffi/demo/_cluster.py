@@ -1,7 +1,5 @@
 """Tracks the demo's nodes and implements the page's buttons."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The entry point of `raftify_cli demo`: starts and stops the cluster and the web server."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 import time

@@ -7,8 +7,6 @@ bootstrap the cluster. Omit the members for a node that joins later. The node st
 working directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

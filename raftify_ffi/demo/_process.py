@@ -1,7 +1,5 @@
 """Starts, stops and monitors one node process."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Builds frames: JSON-serializable copies of the state that the page renders."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

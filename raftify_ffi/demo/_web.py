@@ -4,8 +4,6 @@ Any website open in a local browser can send requests to it. `Handler` rejects a
 cross-site request forgery, this server also requires an `Origin` header that is absent or matches it.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A client that writes continuously, so that the page can show when the cluster is unavailable."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -11,8 +11,6 @@ contains all of them, and you can also use each as a field of your own `Replicat
 replicated SQLite database, is a separate store.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from .._util.lazy_exports import export_lazily

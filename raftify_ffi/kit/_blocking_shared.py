@@ -1,12 +1,10 @@
 """`BlockingShared`: the synchronous entry point to the kit."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from copy import copy
 from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from .._client.blocking import BlockingClient, threads_of
 from .._client.blocking import connect_blocking as connect_client
@@ -38,8 +36,6 @@ from ._queues.messages import QueueStats
 from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import BlockingSet
 
-T = TypeVar("T")
-
 
 class BlockingShared:
     """The kit for code without an event loop. Get one from `connect_blocking`.
@@ -54,7 +50,7 @@ class BlockingShared:
         threads, make = threads_of(client), partial(Shared, parts=parts, fail_fast=fail_fast)
         self._runner = Runner(threads, make, make(threads.make()))
 
-    def _run(self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
+    def _run[T](self, what: str, work: Callable[[Shared], Awaitable[T]]) -> T:
         return self._runner.run(what, work)
 
     def within(self, timeout: Duration | None) -> BlockingShared:
@@ -119,7 +115,7 @@ class BlockingShared:
     @overload
     def queue(self, name: str) -> BlockingQueue[Any]: ...
     @overload
-    def queue(self, name: str, type: type[T]) -> BlockingQueue[T]: ...
+    def queue[T](self, name: str, type: type[T]) -> BlockingQueue[T]: ...
     @overload
     def queue(self, name: str, type: object) -> BlockingQueue[Any]: ...
     def queue(self, name: str, type: object = None) -> BlockingQueue[Any]:
@@ -130,7 +126,7 @@ class BlockingShared:
     @overload
     def queues(self, names: Iterable[str], *, round_robin: bool = False) -> BlockingQueueGroup[Any]: ...
     @overload
-    def queues(self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> BlockingQueueGroup[T]: ...
+    def queues[T](self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> BlockingQueueGroup[T]: ...
     @overload
     def queues(self, names: Iterable[str], type: object, *, round_robin: bool = False) -> BlockingQueueGroup[Any]: ...
     def queues(
@@ -148,7 +144,7 @@ class BlockingShared:
     @overload
     def dict(self, name: str) -> BlockingDict[Any]: ...
     @overload
-    def dict(self, name: str, type: type[T]) -> BlockingDict[T]: ...
+    def dict[T](self, name: str, type: type[T]) -> BlockingDict[T]: ...
     @overload
     def dict(self, name: str, type: object) -> BlockingDict[Any]: ...
     def dict(self, name: str, type: object = None) -> BlockingDict[Any]:
@@ -172,7 +168,7 @@ class BlockingShared:
     @overload
     def channel(self, name: str) -> BlockingChannel[Any]: ...
     @overload
-    def channel(self, name: str, type: type[T]) -> BlockingChannel[T]: ...
+    def channel[T](self, name: str, type: type[T]) -> BlockingChannel[T]: ...
     @overload
     def channel(self, name: str, type: object) -> BlockingChannel[Any]: ...
     def channel(self, name: str, type: object = None) -> BlockingChannel[Any]:

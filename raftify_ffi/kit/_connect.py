@@ -1,13 +1,11 @@
 """`Shared`: the async entry point to the kit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import copy
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from .._calls.caller import Caller, Cluster, caller_of
 from .._calls.calls import Path
@@ -50,9 +48,6 @@ from ._queues.timers import MAX_PAGE_ITEMS
 from ._sets import Set
 from ._shared import SharedState
 
-T = TypeVar("T")
-S = TypeVar("S", bound="Shared")
-
 #: The path of each part of a state, by its field name in `SharedState`.
 Paths = dict[str, str | tuple[object, ...]]
 
@@ -85,7 +80,7 @@ class Shared:
         self._senders: dict[int, tuple[Keeper, DictCalls, QueueCalls, Waiters, Publisher]] = {}
         self._configure(DEFAULT, 0)
 
-    def _configure(self: S, limit: Timeout, headroom: int) -> S:
+    def _configure[S: Shared](self: S, limit: Timeout, headroom: int) -> S:
         self._limit, self._headroom = limit, headroom
         if self._headroom not in self._senders:
             part = self._shared_part
@@ -99,7 +94,7 @@ class Shared:
         self._keeper, self._dicts, self._queues, self._waiters, self._publisher = self._senders[self._headroom]
         return self
 
-    def _copy(self: S, limit: Timeout, headroom: int) -> S:
+    def _copy[S: Shared](self: S, limit: Timeout, headroom: int) -> S:
         return copy(self)._configure(limit, headroom)
 
     def _part(self, name: str) -> PartProxy:
@@ -110,7 +105,7 @@ class Shared:
         """Like `_part`, but without the deadline of this copy, for the helpers that all copies share."""
         return PartProxy(self._caller, Path(self._paths.get(name, (name,))), DEFAULT, self._breaker, self._headroom)
 
-    def within(self: S, timeout: Duration | None) -> S:
+    def within[S: Shared](self: S, timeout: Duration | None) -> S:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
 
         The deadline also limits the wait for a lock, a job and so on, unless that has its own `timeout`. It does not
@@ -124,7 +119,7 @@ class Shared:
         milliseconds(timeout)
         return self._copy(timeout, self._headroom)
 
-    def with_headroom(self: S, share: float = 1.0) -> S:
+    def with_headroom[S: Shared](self: S, share: float = 1.0) -> S:
         """Returns a copy whose writes may exceed a quota by up to an eighth, which is its headroom.
 
         Use it for the writes that a worker needs in order to finish a job, so that a full cluster can be drained.
@@ -263,7 +258,7 @@ class Shared:
     @overload
     def queue(self, name: str) -> Queue[Any]: ...
     @overload
-    def queue(self, name: str, type: type[T]) -> Queue[T]: ...
+    def queue[T](self, name: str, type: type[T]) -> Queue[T]: ...
     @overload
     def queue(self, name: str, type: object) -> Queue[Any]: ...
     def queue(self, name: str, type: object = None) -> Queue[Any]:
@@ -276,7 +271,7 @@ class Shared:
     @overload
     def queues(self, names: Iterable[str], *, round_robin: bool = False) -> QueueGroup[Any]: ...
     @overload
-    def queues(self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> QueueGroup[T]: ...
+    def queues[T](self, names: Iterable[str], type: type[T], *, round_robin: bool = False) -> QueueGroup[T]: ...
     @overload
     def queues(self, names: Iterable[str], type: object, *, round_robin: bool = False) -> QueueGroup[Any]: ...
     def queues(self, names: Iterable[str], type: object = None, *, round_robin: bool = False) -> QueueGroup[Any]:
@@ -306,7 +301,7 @@ class Shared:
     @overload
     def dict(self, name: str) -> Dict[Any]: ...
     @overload
-    def dict(self, name: str, type: type[T]) -> Dict[T]: ...
+    def dict[T](self, name: str, type: type[T]) -> Dict[T]: ...
     @overload
     def dict(self, name: str, type: object) -> Dict[Any]: ...
     def dict(self, name: str, type: object = None) -> Dict[Any]:
@@ -341,7 +336,7 @@ class Shared:
     @overload
     def channel(self, name: str) -> Channel[Any]: ...
     @overload
-    def channel(self, name: str, type: type[T]) -> Channel[T]: ...
+    def channel[T](self, name: str, type: type[T]) -> Channel[T]: ...
     @overload
     def channel(self, name: str, type: object) -> Channel[Any]: ...
     def channel(self, name: str, type: object = None) -> Channel[Any]:

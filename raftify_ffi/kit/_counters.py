@@ -1,7 +1,5 @@
 """Shared counters: their state machine and handles."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, ClassVar
 
 from .. import Replicated, command, query

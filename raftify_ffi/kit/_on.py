@@ -1,7 +1,5 @@
 """`on`: the kit on an existing node or client."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, overload
 
 from .._client.blocking import BlockingClient

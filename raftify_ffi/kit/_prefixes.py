@@ -3,8 +3,6 @@
 The prefix of a stored name is the text before its first colon, which is how a cluster URL's prefix is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -101,7 +99,7 @@ class Prefixes:
         try:
             decoded = read_call(call)
             (part,), named = _read_path(decoded.path), _read_name(decoded.arguments)
-        except (ValueError, RecursionError, msgspec.MsgspecError):
+        except ValueError, RecursionError, msgspec.MsgspecError:
             return ""
         return _prefix_of(part, named.name or named.queue) if part in PREFIXED_PARTS else ""
 

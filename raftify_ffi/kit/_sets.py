@@ -1,7 +1,5 @@
 """Shared sets: their state machine and handles."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import AsyncIterator, Iterable, Iterator
 from itertools import groupby, repeat

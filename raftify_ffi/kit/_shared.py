@@ -1,7 +1,5 @@
 """`SharedState`: the whole kit in one state machine."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Annotated
 

@@ -15,8 +15,6 @@ Internal modules:
   state machine without a node.
 """
 
-from __future__ import annotations
-
 from ._check import CheckFailed, CheckWarning, check
 from ._cluster import Cluster, Node, RaftClusters, quick_config
 from ._ports import free_ports

@@ -1,7 +1,5 @@
 """Drives a state machine without a node, passing it commands and snapshots as a node would."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """`check`, which finds non-deterministic commands."""
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings
@@ -243,7 +241,7 @@ def _line_of(found: _Found) -> str:
     try:
         with open(moment.file, encoding="utf-8") as file:
             source = file.read().splitlines()[moment.line - 1].strip()
-    except (OSError, IndexError, UnicodeDecodeError):
+    except OSError, IndexError, UnicodeDecodeError:
         source = ""
     return f"{moment.file}:{moment.line}: {source}"
 

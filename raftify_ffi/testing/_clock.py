@@ -3,8 +3,6 @@
 Otherwise two runs in the same second would agree on `int(time.time())` and on the date.
 """
 
-from __future__ import annotations
-
 import ctypes
 import datetime
 import gc
@@ -33,7 +31,7 @@ def set_clock(start: float) -> None:
     time.strftime = lambda format, when=None, /: strftime(format, when or time.localtime())
     try:
         _set_datetime_ahead(datetime.timedelta(seconds=seconds))
-    except (AttributeError, IndexError, KeyError, TypeError):
+    except AttributeError, IndexError, KeyError, TypeError:
         pass  # not CPython: a UTC time that is rounded may then be overlooked
 
 

@@ -1,7 +1,5 @@
 """A test cluster whose nodes run on the test's event loop, with fast elections."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -11,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from .. import Query, Replicated
 from .._calls.caller import caller_of
@@ -34,16 +32,13 @@ from .._model.config import Config, credentials_of
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.api.classes import Method, P, R
+from .._replicated.api.classes import Method
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links
 from ._ports import free_ports
 from ._states import first_difference, state_of, stored_state
 from ._variables import without_credential_variables
-
-S = TypeVar("S")
-T = TypeVar("T")
 
 #: How many seconds to wait for something that is expected to happen.
 WAIT_TIMEOUT_S: Final = 60.0
@@ -68,7 +63,7 @@ def quick_config(log_dir: Path | str, **settings: Any) -> Config:
     return Config(log_dir=str(log_dir), **settings)
 
 
-class Node(Generic[S]):
+class Node[S]:
     """A node of a test cluster.
 
     It keeps its id, address and directory across restarts. Each start creates a new `raft` and `store`.
@@ -150,7 +145,7 @@ def _knows(node: Node[Any], others: Sequence[Node[Any]]) -> bool:
 def _needs_an_argument(store: Callable[..., Any]) -> bool:
     try:
         parameters = list(signature(store).parameters.values())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False  # a function written in C may have no signature
     needed = [
         one
@@ -160,7 +155,7 @@ def _needs_an_argument(store: Callable[..., Any]) -> bool:
     return len(needed) == 1
 
 
-class Cluster(Generic[S]):
+class Cluster[S]:
     """A test cluster whose nodes all run in this process.
 
     Unless its settings have a secret or certificates, it runs without encryption on 127.0.0.1. The variables of secrets
@@ -353,7 +348,7 @@ class Cluster(Generic[S]):
 
     # ---- calls -------------------------------------------------------------------------------------------------------
 
-    async def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[**P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Calls a command or query of a `Replicated` class on the leader.
 
         Queries are retried, and so are commands that certainly had no effect. A command with an unknown outcome
@@ -365,7 +360,7 @@ class Cluster(Generic[S]):
     def at(self, *path: object) -> At:
         """Selects a part for calls on the leader, like `Raft.at`."""
 
-        async def call(
+        async def call[R](
             method: Method[Any, Any, R], args: Any, kwargs: Any, timeout: Timeout, where: PartPath | None, session: bool
         ) -> R:
             def through(raft: Raft[S], left: float) -> Awaitable[R]:
@@ -380,7 +375,7 @@ class Cluster(Generic[S]):
         """Proposes a command to a byte-level store, and returns the result of `apply`."""
         return await self._through(lambda raft, left: raft.propose(command, timeout=left), False)
 
-    async def read(self, look: Callable[[S], T]) -> T:
+    async def read[T](self, look: Callable[[S], T]) -> T:
         """Returns `look(store)` on the leader, as a linearizable read."""
 
         async def read(raft: Raft[S], left: float) -> T:
@@ -388,7 +383,7 @@ class Cluster(Generic[S]):
 
         return await self._through(read, True)
 
-    async def _through(self, call: Callable[[Raft[S], float], Awaitable[T]], looks: bool) -> T:
+    async def _through[T](self, call: Callable[[Raft[S], float], Awaitable[T]], looks: bool) -> T:
         deadline = time.monotonic() + WAIT_TIMEOUT_S
         while True:
             leader = await self.wait_for_leader(timeout=max(0.0, deadline - time.monotonic()))
@@ -506,7 +501,7 @@ class RaftClusters:
     def __init__(self) -> None:
         self._stack = AsyncExitStack()
 
-    async def __call__(self, store: Callable[..., S], nodes: int = 3, **settings: Any) -> Cluster[S]:
+    async def __call__[S](self, store: Callable[..., S], nodes: int = 3, **settings: Any) -> Cluster[S]:
         """Starts a cluster: `cluster = await raft_cluster(Accounts, nodes=3)`. It takes the arguments of `Cluster`."""
         log_dir = tempfile.mkdtemp(prefix="raft-cluster-")
         self._stack.callback(shutil.rmtree, log_dir, ignore_errors=True)

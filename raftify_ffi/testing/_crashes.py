@@ -1,7 +1,5 @@
 """Collects the warnings about the unexpected exceptions in a run of `check` or `rehearse`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .._apply.exception_places import ExceptionPlace, unexpected_place

@@ -1,7 +1,5 @@
 """What `rehearse` finds out about a datastore: whether a restart is enough, and whether the release reads every row."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Describes the release that a worker process has imported."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`states_equal()`: whether the nodes of a test cluster have the same state."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any
 

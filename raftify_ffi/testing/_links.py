@@ -13,8 +13,6 @@ election timeout. With `refuses`, it stops listening until the node is back, as 
 The relays have their own thread and event loop, so a test that blocks its loop does not cut the links.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

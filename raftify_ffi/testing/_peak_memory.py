@@ -1,7 +1,5 @@
 """Measures the most resident memory that this process has used."""
 
-from __future__ import annotations
-
 import resource
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Allocates free ports for nodes and processes in tests."""
 
-from __future__ import annotations
-
 import atexit
 import random
 import socket

@@ -1,21 +1,17 @@
 """Runs a state machine in a separate process, with a different hash seed, time zone and clock."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import msgpack
 
 from ._clock import LOG_CLOCK_START
 from ._worker import Reply, Setup, receive, send
-
-T = TypeVar("T")
 
 
 class Environment(NamedTuple):
@@ -86,7 +82,7 @@ class Process:
     def ask(self, request: msgspec.Struct) -> None:
         send(self._in, request)  # type: ignore[arg-type]
 
-    def answer(self, kind: type[T]) -> T:
+    def answer[T](self, kind: type[T]) -> T:
         """Waits for the answer to the last request."""
         data = receive(self._out)  # type: ignore[arg-type]
         if not data:

@@ -1,7 +1,5 @@
 """Locates the releases that `rehearse` compares, so that each imports its own modules."""
 
-from __future__ import annotations
-
 import filecmp
 import os
 import sys

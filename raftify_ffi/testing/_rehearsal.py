@@ -4,8 +4,6 @@ The log contains no results to compare with. So the new code runs in two process
 and clocks, and the previous code, if given, runs in a third.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs a script three times in this process: normally, a second time, and with a restore before each step."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any

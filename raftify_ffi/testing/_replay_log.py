@@ -1,7 +1,5 @@
 """Replays a recorded log in this process."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import time

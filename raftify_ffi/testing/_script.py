@@ -1,9 +1,7 @@
 """The commands that `check` runs, and the messages between it and its processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 import msgspec
 
@@ -11,11 +9,11 @@ from .. import Query, Replicated
 from .._calls.calls import Path, beginning_of
 from .._errors import InvalidArgument
 from .._model.store import contiguous_bytes
-from .._replicated.api.classes import Command, Interface, Method, P, R, S, interface_of, signature_of
+from .._replicated.api.classes import Command, Interface, Method, interface_of, signature_of
 from .._replicated.formats import NEWEST_FORMAT, prefix_for
 
 
-class Call(Generic[S]):
+class Call[S]:
     """A call for `check`. Create one with `call(Accounts.deposit, "ann", amount=5)`."""
 
     def __init__(
@@ -30,7 +28,7 @@ class Call(Generic[S]):
         self.path = path
 
 
-def call(method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[S]:
+def call[S, **P, R](method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[S]:
     """Describes a command or query for `check(…, commands=[…])`. It is type-checked like `raft.call`."""
     return Call(method, args, kwargs)
 
@@ -43,7 +41,7 @@ class At:
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    def call(self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[S]:
+    def call[S, **P, R](self, method: Method[S, P, R], /, *args: P.args, **kwargs: P.kwargs) -> Call[S]:
         return Call(method, args, kwargs, self._path)
 
 

@@ -1,7 +1,5 @@
 """Flattens states to text by path, so that two can be compared and their first difference reported."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import inspect

@@ -3,8 +3,6 @@
 When the values of two runs first differ, the previous line is the cause.
 """
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Keeps the credentials in a developer's environment away from a test cluster or the demo, and from their clients."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ so that runs cannot affect each other.
 Its standard streams carry length-prefixed messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import importlib.util
@@ -57,7 +55,7 @@ def receive(stream: BinaryIO) -> bytes:
 def _is_found_by_name(module: str, file: str) -> bool:
     try:
         spec = importlib.util.find_spec(module)
-    except (ImportError, ValueError, AttributeError):
+    except ImportError, ValueError, AttributeError:
         return False
     return spec is not None and spec.origin is not None and os.path.realpath(spec.origin) == os.path.realpath(file)
 

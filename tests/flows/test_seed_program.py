@@ -1,7 +1,5 @@
 """The first user's program: the blocks of its README as they are written, in three processes."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import re

@@ -7,8 +7,6 @@ input it checks its data, and prints "finished". Any error ends it with a traceb
 three writers, whose transactions return a random value and so cannot be replayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """A pytest plugin for Celery's integration tests: it selects one shard of them, and skips what cannot apply."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -6,8 +6,6 @@ The suites come from the source distributions that requirements.txt pins, which 
 them on Redis instead, for comparison. Celery's tests record what their tasks did in Redis, so they need redis-server.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

@@ -3,8 +3,6 @@
 python data_tools.py NAME URL
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

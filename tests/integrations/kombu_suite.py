@@ -1,7 +1,5 @@
 """kombu's tests for any transport, applied to ours. celery_suites.py runs this file inside kombu's sources."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

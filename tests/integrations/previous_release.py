@@ -6,8 +6,6 @@ Today's pages change together with the code, so they cannot show that a user's p
 This takes the release's pages and examples from git, with the tests that run them, but without its library.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

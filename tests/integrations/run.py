@@ -6,8 +6,6 @@ The suites come from the source distribution that requirements.txt pins, which i
 the asyncio dialect. `--sqlite3` runs the unmodified suites on a local file instead, for comparison.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Downloads the source distributions that contain the outside test suites."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

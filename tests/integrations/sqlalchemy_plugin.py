@@ -3,8 +3,6 @@
 `differences.txt` lists the tests that pass on `sqlite3` and not here. They are skipped, with their reason.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Applications that were written for SQLite work on a cluster, and see no error while its nodes are restarted or killed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

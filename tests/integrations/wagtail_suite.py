@@ -6,8 +6,6 @@ The tests come with Wagtail's wheel. The packages that wagtail.txt pins are inst
 SUITE_BASELINE=1, the tests run on Django's SQLite backend instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

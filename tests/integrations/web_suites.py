@@ -6,8 +6,6 @@ The suites come from the source distributions that requirements.txt pins, which 
 `*_suite.py` select the tests that apply to every backend, and point them at the node.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,9 +1,7 @@
 """Lookups by an index keep the types of a table's keys and rows. mypy checks this file, and nothing runs it."""
 
 from dataclasses import dataclass
-from typing import Annotated
-
-from typing_extensions import assert_type
+from typing import Annotated, assert_type
 
 from raftify_ffi import Datastore, Index, IndexView, Table, Unique
 

@@ -1,8 +1,6 @@
 """The environment `lowest` of `make py-test` has exactly the lower bounds that pyproject.toml declares, and they are
 high enough."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import threading

@@ -1,7 +1,5 @@
 """The documents' links and make commands exist, and a test runs each block of the README and the tutorial."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path

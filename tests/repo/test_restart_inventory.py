@@ -3,8 +3,6 @@
 The search is textual. It finds the calls below, but not a command in prose or behind a wrapper.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

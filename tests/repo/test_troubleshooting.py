@@ -1,7 +1,5 @@
 """Checks that every message quoted on the troubleshooting page still occurs in a string literal of the product."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

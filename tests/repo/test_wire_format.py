@@ -1,8 +1,6 @@
 """docs/internals/raftify.proto matches what the Rust code sends and stores: the same messages, fields,
 numbers and types."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Waits for a condition by polling: `until` in async code, and `eventually` in blocking code."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,8 +1,6 @@
 """A program that uses one of the services, as that service's documentation says. It speaks the bench
 protocol, with a word for each workload."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -12,13 +10,11 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from load import BlockingRun, Map, Run, serve
-
-T = TypeVar("T")
 
 #: The clients of the other services.
 CLIENTS = Path(__file__).resolve().parents[2] / "out" / "peers" / "clients"
@@ -206,7 +202,7 @@ def blocking_works(service: str, addrs: list[str]) -> dict[str, Callable[[str, b
     return {}
 
 
-def named(work: Callable[[str, bytes], T]) -> Callable[[bytes], T]:
+def named[T](work: Callable[[str, bytes], T]) -> Callable[[bytes], T]:
     """Returns a workload for commands of the bench: eight bytes that say which key, and the value."""
     return lambda command: work(str(int.from_bytes(command[:8], "big") % NAMES), command[8:])
 

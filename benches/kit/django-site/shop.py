@@ -1,8 +1,6 @@
 """A Django site with one page, which it requests from its own WSGI application. It speaks the bench protocol, and its
 last argument is its entry of `DATABASES` as JSON."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -5,8 +5,6 @@ It runs with its journal, which it never syncs: a machine that loses power may l
 commands.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

@@ -1,7 +1,5 @@
 """A benchmark node for raftify-py, whose API this library continues. It uses the settings of its examples."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

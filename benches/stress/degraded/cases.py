@@ -1,7 +1,5 @@
 """Selects the cases of a scenario, and runs them in worker processes."""
 
-from __future__ import annotations
-
 import multiprocessing
 import shutil
 import subprocess

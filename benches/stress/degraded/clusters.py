@@ -1,7 +1,5 @@
 """Three nodes of a class, the kit, SQL or etcd, with the options that the faults need."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`NarrowLinks`: proxies that give one node's links to its peers a wrong MTU."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A node whose writes take as long as their caller says. They sleep, which leaves the cores to the clients."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

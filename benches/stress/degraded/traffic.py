@@ -1,7 +1,5 @@
 """`Traffic`: open-loop writes, which start on schedule whether or not earlier ones were answered."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """An asyncio client for each system, behind one interface."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -3,8 +3,6 @@
 Only a node on which something has read the property since its last restart has such a value.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import types

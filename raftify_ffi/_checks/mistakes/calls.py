@@ -3,8 +3,6 @@
 It follows only what a name clearly refers to. Code without source, and that of other packages, is not read.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import functools

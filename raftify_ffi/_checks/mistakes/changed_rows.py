@@ -1,7 +1,5 @@
 """Finds the rows of tables that a command has changed in place. A table holds encoded copies, so it loses that change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Recognises counters that live outside the state, in a module or on a class. A restart resets them."""
 
-from __future__ import annotations
-
 import ast
 import itertools
 from typing import Any, Final

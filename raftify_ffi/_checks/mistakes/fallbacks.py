@@ -1,7 +1,5 @@
 """Recognises the branches that a call skips: fallbacks such as `now or time.time()`, and code for older versions."""
 
-from __future__ import annotations
-
 import ast
 import itertools
 import operator

@@ -1,7 +1,5 @@
 """Runs the checks for mistakes on one machine, with or without a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Collects the warnings about one class, and reports each of them once."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable
 from contextlib import suppress

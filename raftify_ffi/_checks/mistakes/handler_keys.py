@@ -1,7 +1,5 @@
 """Works out which keys may select a handler, if the source restricts them to a few constants."""
 
-from __future__ import annotations
-
 import ast
 import enum
 import typing

@@ -1,7 +1,5 @@
 """Works out which functions a call may reach through a dict or a list that exists outside it, as in `HANDLERS[event](…)`."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import gc

@@ -1,7 +1,5 @@
 """Finds the expressions of a function whose values only reach a log or a metric. They may read the clock."""
 
-from __future__ import annotations
-
 import ast
 import functools
 from collections import Counter

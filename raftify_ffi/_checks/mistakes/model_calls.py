@@ -1,7 +1,5 @@
 """Finds the default factories and validators that run when a command creates a pydantic model, or assigns a field."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import typing

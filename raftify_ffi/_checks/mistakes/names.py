@@ -4,8 +4,6 @@ The result is the object itself if it exists outside the call, an `Instance` if 
 or `UNKNOWN`.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import datetime

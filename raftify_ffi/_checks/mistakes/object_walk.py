@@ -3,8 +3,6 @@
 It handles all the objects at one place together, such as the `labels` of every parcel, because commands wait meanwhile.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import inspect

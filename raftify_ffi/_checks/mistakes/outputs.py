@@ -1,7 +1,5 @@
 """Recognises the statements that write to a log or to a metric, and not to the state."""
 
-from __future__ import annotations
-
 import ast
 import logging
 import random

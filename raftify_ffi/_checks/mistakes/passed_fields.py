@@ -1,7 +1,5 @@
 """Works out which fields a call passes to a record, also through a dict such as the dump of another record."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import enum

@@ -3,8 +3,6 @@
 It reads only the query's own body, and only follows the declared fields, dicts and lists that lead from `self`.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections import Counter

@@ -1,7 +1,5 @@
 """Recognises a field of a new record that gets another value before anything reads its default."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import functools

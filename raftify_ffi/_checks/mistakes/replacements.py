@@ -3,8 +3,6 @@
 Each form is the source of a lambda. Its parameters are those of the replaced function, and its body is the replacement.
 """
 
-from __future__ import annotations
-
 import ast
 import datetime
 import functools
@@ -85,7 +83,7 @@ def _expression_for(value: Any) -> ast.expr:
     """Returns `*values` for a value that has no short spelling, because no form accepts that."""
     if value is None or type(value) in (int, float, str):
         return ast.Constant(value)
-    if value is datetime.timezone.utc:
+    if value is datetime.UTC:
         return ast.Attribute(ast.Name("timezone"), "utc")
     return ast.Starred(ast.Name("values"))
 

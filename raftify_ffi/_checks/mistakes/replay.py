@@ -1,7 +1,5 @@
 """The warning for a release that replays its own log to another state (S47, checked replay)."""
 
-from __future__ import annotations
-
 from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import Interface
 from .findings import Check, Finding

@@ -1,7 +1,5 @@
 """Finds mutable objects that a state holds twice. A restore makes two objects of each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

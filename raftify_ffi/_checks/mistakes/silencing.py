@@ -1,7 +1,5 @@
 """Reads the comments `# raftify: ignore[name]`, which turn off a warning for one line or field."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """The functions of the standard library whose results differ between nodes, and what to call instead."""
 
-from __future__ import annotations
-
 import ast
 import datetime
 import os

@@ -1,7 +1,5 @@
 """Finds an `on_alarm` that is async or a generator. Calling it only creates an object, so its body never runs."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Helpers for syntax trees."""
 
-from __future__ import annotations
-
 import ast
 from typing import Any, Final
 

@@ -4,8 +4,6 @@
 uses only what the handshakes carry, so nodes that agree never wait for each other's decision.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Set
 from dataclasses import dataclass

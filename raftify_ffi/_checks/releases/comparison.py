@@ -1,7 +1,5 @@
 """Compares two releases of an application, for `changed_code="refuse"` and `rehearse` (S29, changed code)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """Replays a node's log on a scratch state, to compare it with recorded hashes (S47, checked replay)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import aclosing
 

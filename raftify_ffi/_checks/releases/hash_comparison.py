@@ -1,7 +1,5 @@
 """Compares a state with recorded hashes while the log is replayed on it (S47, checked replay)."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Replays a recorded log on a store that has no node. A node's dry run and `rehearse` both use this loop."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass
@@ -72,7 +70,7 @@ class LogReplay:
         if self._recording.snapshot >= 0:
             await restore_snapshot(self._store, self._recording.state())
 
-    async def apply_entries(self) -> AsyncGenerator[ReplayedEntry, None]:
+    async def apply_entries(self) -> AsyncGenerator[ReplayedEntry]:
         """Yields after each command and each activation. Raises `UnsupportedEntry`."""
         entries: Iterable[_Entry] = heapq.merge(self._recording.changes, self._recording.entries(), key=_index_of)
         for entry in entries:

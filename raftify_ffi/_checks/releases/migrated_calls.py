@@ -4,8 +4,6 @@ Until then, the old class encodes the arguments and computes the result. A type 
 because only the calls that use its new values fail.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Iterator

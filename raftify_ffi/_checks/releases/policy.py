@@ -4,8 +4,6 @@ A `Pair` gives each command one `Verdict`. `_TABLE` maps the verdict, the `Occas
 `changed_code` to an `Action`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ compare with. `docs/internals/disk-format.md` specifies it. Older releases of th
 too, and drop the fields that they do not know.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -94,7 +92,7 @@ class Contents(msgspec.Struct):
 def read_record(directory: Path) -> Contents:
     try:
         return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=Contents)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return Contents()
 
 

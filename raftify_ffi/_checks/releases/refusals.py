@@ -1,7 +1,5 @@
 """The errors with which a node refuses a release (S29, changed code). `policy.py` decides when."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._errors import WrongDirectory

@@ -1,7 +1,5 @@
 """What identifies a release of an application, and how a member announces its own (S29)."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 from typing import Final

@@ -1,7 +1,5 @@
 """What a node says about the check of a replay (S47, checked replay)."""
 
-from __future__ import annotations
-
 from ..._util.escape import escape
 from .hash_comparison import ReplayDifference
 from .policy import Action, Pair

@@ -1,7 +1,5 @@
 """What a node reports about the changed code that it runs (S29, changed code). `policy.py` decides when."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from .hashing.code_hashes import DEFAULT_PREFIX

@@ -4,8 +4,6 @@ They tell whether the source was edited and where, but not what an edit does. `s
 computes them. Nodes store and exchange them, so the names of the fields must stay.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator, Sequence
 from typing import Final

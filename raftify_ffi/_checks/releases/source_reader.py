@@ -4,8 +4,6 @@ It follows the import statements in the files, and imports nothing. So the resul
 on which modules the process has loaded so far.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import pkgutil

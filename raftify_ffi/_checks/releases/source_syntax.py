@@ -5,8 +5,6 @@ to their computation would look like an edit. They are the same on every Python,
 the further field `is_lazy` from Python 3.15 on.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import hashlib
@@ -40,7 +38,7 @@ def digest_module(data: bytes) -> ModuleDigests:
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", module=_FILE_NAME)  # the import shows them
             tree = ast.parse(data, _FILE_NAME)
-    except (SyntaxError, ValueError):  # an extension module, or one for another Python
+    except SyntaxError, ValueError:  # an extension module, or one for another Python
         return ModuleDigests(checksum, checksum=checksum, without_query_imports=checksum)
 
     digester = _Digester()

@@ -4,8 +4,6 @@ Only the last complete pass and the one after it are kept. They show whether a r
 same state, and older ones could describe a state that a restart has corrected since.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The leader's time reports, which advance the clock of each part that sets alarms (`_replicated/timed.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
@@ -96,7 +94,7 @@ class AlarmClock:
 
             try:
                 await within_seconds(wait, alarmed.wait())
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 continue
             await asyncio.sleep(_MIN_POLL_INTERVAL_S)  # batch alarms that are set in quick succession
 

@@ -1,7 +1,5 @@
 """Connects a node to the checks of its release in `_checks/releases/` (S29, changed code)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

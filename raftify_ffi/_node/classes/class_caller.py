@@ -3,14 +3,12 @@
 A member has the state, so it knows the active version, and runs typed queries itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -42,8 +40,6 @@ from ..read import Read
 from ..running import RunningNode
 from ..wait_reason import awaited
 from .query_batches import QueryBatches
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +134,7 @@ class ClassCaller(NodeCaller):
         # Another version was activated between the call and its position in the log.
         return self._route(machine, route.method, route.path)
 
-    async def _query(
+    async def _query[T](
         self,
         method: Query[Any, Any, T],
         arguments: tuple[Any, ...],

@@ -1,7 +1,5 @@
 """What a node uses for a `Replicated` class."""
 
-from __future__ import annotations
-
 from ..._errors import InvalidConfig
 from ..._model.config import Config
 from ..._replicated.api.classes import Replicated

@@ -1,7 +1,5 @@
 """What a node offers the machine that runs its `Replicated` class."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

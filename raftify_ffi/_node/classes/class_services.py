@@ -1,7 +1,5 @@
 """What a node does for a `Replicated` class, from its start to its stop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a node uses for a datastore."""
 
-from __future__ import annotations
-
 from ..._replicated.api.datastores import DatastoreMachine
 from ..services import NodeAccess
 from .class_driver import ClassDriver

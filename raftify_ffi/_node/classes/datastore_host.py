@@ -1,7 +1,5 @@
 """What a node also offers the machine of a datastore."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The last schema that the node has applied is checked before the start returns. T
 is checked when the node has caught up.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
@@ -85,7 +83,7 @@ def _is_snapshot_final(directory: Path, version: StoredVersion) -> bool:
         return False
     try:
         report = inspect(directory, version.snapshot_index + 1, _MAX_INSPECTED_ENTRIES)
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return False
     kinds = {entry["kind"] for entry in report["entries"]}
     ends_log = report["next_index"] is None and kinds.isdisjoint(("command", "set_version"))

@@ -1,7 +1,5 @@
 """The advice for a developer whose edited class no longer fits its data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

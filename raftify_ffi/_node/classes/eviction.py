@@ -1,7 +1,5 @@
 """The leader's commands that evict data before a quota rejects other writes (S28)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

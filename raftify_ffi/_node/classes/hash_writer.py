@@ -1,7 +1,5 @@
 """Writes the hashes of a node's state to its directory, in the background (S47, checked replay)."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The initial state of a new cluster. The first leader writes the state of its own object to the log."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

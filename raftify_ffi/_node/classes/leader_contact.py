@@ -1,8 +1,5 @@
 """Tells a node's `UnreportedTime` when it has a leader, and saves it when the node stops."""
 
-from __future__ import annotations
-
-import asyncio
 from functools import partial
 from pathlib import Path
 
@@ -53,7 +50,7 @@ class LeaderContact:
             await within_seconds(timeout, in_thread(partial(save_measurements, self._directory, measurements)))
         except FileNotFoundError:
             return  # the directory has been removed, so no later start could use the file
-        except (OSError, RuntimeError, asyncio.TimeoutError) as error:  # RuntimeError if no thread can be started
+        except (TimeoutError, OSError, RuntimeError) as error:  # RuntimeError if no thread can be started
             text = "cannot write %s, so alarms may be up to %.1f s late: %r. Check the disk"
             late = max(one.seconds for one in measurements)
             self._node.log.warning(text, self._directory / FILE_NAME, late, error)

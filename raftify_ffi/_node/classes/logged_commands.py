@@ -1,7 +1,5 @@
 """Finds the commands in a node's log that its snapshot does not cover (S29, changed code)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 
@@ -22,7 +20,7 @@ def has_uncovered_commands(directory: Path, after: int, until: int | None) -> bo
     while start is not None and (until is None or start <= until):
         try:
             report = inspect(directory, start, _ENTRIES_PER_READ)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return True
 
         snapshot_index = (report["snapshot"] or {}).get("index", 0)

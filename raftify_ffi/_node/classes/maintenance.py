@@ -2,8 +2,6 @@
 after a failed upgrade, fires alarms, measures the state, and compares its code with that of the other members.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

@@ -3,8 +3,6 @@
 The status has only the cluster's quota, which may be far larger.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

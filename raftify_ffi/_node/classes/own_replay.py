@@ -1,7 +1,5 @@
 """Compares a replay with the hashes that the same release has recorded. It only warns (S47, checked replay)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Final

@@ -6,8 +6,6 @@ waits for a single future.
 Invariant: a query joins a batch only while its barrier could still confirm a new read (`Readers.next_barrier`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

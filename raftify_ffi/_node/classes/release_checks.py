@@ -1,7 +1,5 @@
 """Owns the two checks of a node's release: of its code (S29, changed code), and of its replay (S47, checked replay)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

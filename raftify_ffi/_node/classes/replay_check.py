@@ -5,8 +5,6 @@ first, before the engine opens the directory. Then a refused release has not ser
 written anything. If it cannot run, the node serves and stores no state until its replay has passed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable
@@ -90,7 +88,7 @@ class ReplayCheck(ReplayChecks):
 
         try:
             report = inspect(self._code.directory, limit=0)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return []  # the engine reports what is wrong with the directory
         if report.get("is_state_invalid"):
             return []  # a snapshot will replace the state that was hashed (S48, canary)

@@ -3,8 +3,6 @@
 It is only a hint. The check of a node that has caught up decides, so a missing or outdated file endangers no data.
 """
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 from typing import Final
@@ -24,7 +22,7 @@ def load_schema(directory: Path) -> StoredSchema | None:
         data = (directory / FILE_NAME).read_bytes()
         checksum, body = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
         return msgpack.decode(body, type=StoredSchema) if checksum == _checksum_of(body) else None
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Keeps the size of a class's state current while few commands arrive, and logs when it nears the quota."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Final

@@ -7,8 +7,6 @@ Invariant: a measurement never exceeds the real time since the leader read its c
 early. It holds because a node starts to measure only once it has the report, and uses only its own monotonic clock.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -116,7 +114,7 @@ class UnreportedTime:
         for names in machine.facts.timed[machine.interface.version]:
             try:
                 part = timed_at(machine.state, names)
-            except (KeyError, AttributeError):
+            except KeyError, AttributeError:
                 continue  # a faulty command has removed the part, which must not stop the node
             if isinstance(part, Timed):
                 yield names, part
@@ -147,7 +145,7 @@ def load_measurements(directory: Path) -> list[Measurement]:
     """Returns nothing if the file is missing or damaged, which only makes alarms late."""
     try:
         return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=list[Measurement])
-    except (OSError, ValueError, RecursionError, msgspec.MsgspecError):
+    except OSError, ValueError, RecursionError, msgspec.MsgspecError:
         return []
 
 

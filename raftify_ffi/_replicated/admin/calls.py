@@ -1,7 +1,5 @@
 """The library's queries for stored values, and their results (docs/reference/call-format.md, "Calls for admins")."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal
 
 import msgspec

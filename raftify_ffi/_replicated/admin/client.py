@@ -1,7 +1,5 @@
 """`TableAdmin`: makes the library's calls for stored rows, through a client."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 

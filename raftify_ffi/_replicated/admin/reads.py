@@ -1,7 +1,5 @@
 """Answers the library's queries for stored values. Each reads a bounded part of the state, and decodes no rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Presents the application's fields of a running machine as encoded values, whatever kind of class it has."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Protocol
 

@@ -9,7 +9,7 @@ from ..definition.arguments import MAX_COMMAND_ITEMS
 from ..definition.description import Description, MethodDescription, ParameterDescription, describe_method, query_at
 from ..definition.interface import LIBRARY, Interface
 from ..definition.layout import Layout
-from ..definition.methods import Command, Method, P, Query, R, S
+from ..definition.methods import Command, Method, Query
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.replicated import Replicated, interface_of, layout_of, signature_of, versions_of
 from ..definition.signature import Signature, wrong_call
@@ -31,15 +31,12 @@ __all__ = [
     "Method",
     "MethodDescription",
     "Moment",
-    "P",
     "ParameterDescription",
     "PartMethod",
     "Query",
-    "R",
     "Recent",
     "Replicated",
     "ResolvedPath",
-    "S",
     "Signature",
     "check_no_defaults",
     "check_older_caller",

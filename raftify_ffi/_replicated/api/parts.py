@@ -10,7 +10,7 @@ from ..restored import is_lost, lost_in
 from ..table.byte_table import ByteTable, bound_between, entry_size
 from ..table.field import PIECE_ENTRIES, Step, pieces
 from ..table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
-from ..table.ordered import POSITION_BYTES, GroupedTable, K, OrderedTable, StoredGroups, V, group_overhead, in_order
+from ..table.ordered import POSITION_BYTES, GroupedTable, OrderedTable, StoredGroups, group_overhead, in_order
 from ..table.table_dict import DictField, read_only_dict
 from ..table.typed import Table
 from ..timed import MAX_ALARMS_PER_COMMAND, Alarms, Timed, timed_at
@@ -26,7 +26,6 @@ __all__ = [
     "Derived",
     "DictField",
     "GroupedTable",
-    "K",
     "OrderedTable",
     "Removed",
     "StateId",
@@ -35,7 +34,6 @@ __all__ = [
     "Table",
     "TableBacked",
     "Timed",
-    "V",
     "added_in",
     "bound_between",
     "changed_in",

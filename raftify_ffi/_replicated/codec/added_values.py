@@ -2,8 +2,6 @@
 encoding, so an older version can only find it and reject it.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
@@ -89,7 +87,7 @@ def find_value(
         return None
     try:
         plain = decode(data)
-    except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+    except TypeError, ValueError, RecursionError, msgspec.MsgspecError:
         return None  # the typed decoder rejects it too
 
     for one in values:

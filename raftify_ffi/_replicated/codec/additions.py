@@ -5,8 +5,6 @@ of an older version is that of the newest one without those. The conversion work
 that run the older code must produce the same results and read the same snapshots.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import typing
@@ -370,7 +368,7 @@ def _edited(data: Any, path: Path, is_array: bool, edit: Callable[[Any], None]) 
         else:
             entries = _read_record(data)
         selected = entries[at] if step in ("key", "index") else entries[at[0]] if step == "tag" else None
-    except (LookupError, ValueError, msgspec.MsgspecError):
+    except LookupError, ValueError, msgspec.MsgspecError:
         return data
     if step == "tag":
         return _edited(data, rest, is_array, edit) if msgpack.decode(selected) == at[1] else data

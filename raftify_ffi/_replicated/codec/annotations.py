@@ -2,8 +2,6 @@
 codec, and builds the type text that nodes compare in a state's head.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Reads `Any`, and a bare `dict` or `list`, as `Json`. Only datastores do that."""
 
-from __future__ import annotations
-
 import typing
 from typing import Annotated, Any
 

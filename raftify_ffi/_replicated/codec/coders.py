@@ -6,8 +6,6 @@ msgspec decodes and validates a model as a stand-in Struct, and likewise each re
 the real objects. It does not visit the values that contain no model.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Callable
 from typing import Annotated, Any, Final, NamedTuple, Union

@@ -4,19 +4,17 @@
 offsets, and attributes that are not fields.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
 import reprlib
 import types
 from collections.abc import Callable, Container, Iterator, Sequence
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from itertools import chain, compress, repeat
 from operator import attrgetter, is_
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from uuid import UUID
 
 import msgspec
@@ -37,17 +35,15 @@ _SCALARS: Final = EXACT_EQUALITY_TYPES | {float, Decimal}
 _SEQUENCES: Final = (list, tuple)
 _COLLECTIONS: Final = (*_SEQUENCES, *SETS)
 #: The `tzinfo` and `fold` of times for which `==` is enough.
-_PLAIN_ZONES: Final = ((None, 0), (timezone.utc, 0))
+_PLAIN_ZONES: Final = ((None, 0), (UTC, 0))
 _zone_of: Final = attrgetter("tzinfo", "fold")
 _fields_set_of: Final = attrgetter("__pydantic_fields_set__")
 #: The keys and values of a dict up to this size are compared as one column, which saves most of the calls.
 _MAX_SMALL_DICT_ITEMS: Final = 8
 _MISSING: Final[Any] = dataclasses.MISSING
 
-T = TypeVar("T")
 
-
-def _cached(function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
+def _cached[T](function: Callable[[type[Any]], T]) -> Callable[[type[Any]], T]:
     return cast("Callable[[type[Any]], T]", functools.lru_cache(maxsize=1024)(function))
 
 
@@ -342,7 +338,7 @@ def _converts_to(value: Any, decoded: Any) -> bool:
         return type(decoded).__members__.get(value.name, decoded) is decoded  # the enum of another version
     try:
         return _sort_key(msgpack.decode(_sort_key(value), type=type(decoded), strict=False)) == _sort_key(decoded)
-    except (TypeError, ValueError, msgspec.MsgspecError):
+    except TypeError, ValueError, msgspec.MsgspecError:
         return False
 
 

@@ -6,8 +6,6 @@ type that forbids all three, and that skips every other value. So the check runs
 not validate the data: the real decoder must still accept it.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable
 from functools import cached_property
@@ -36,7 +34,7 @@ class CompletenessCheck:
     def _decode(self) -> Callable[[Any], Any] | None:
         try:
             return msgpack.Decoder(_stand_in(self._info)).decode
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return None  # some keys, field names and unions have no stand-in
 
     def is_complete(self, data: Any) -> bool:
@@ -45,7 +43,7 @@ class CompletenessCheck:
             return False
         try:
             decode(data)
-        except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+        except TypeError, ValueError, RecursionError, msgspec.MsgspecError:
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Inspects the defaults of an application's fields. Their `__eq__` may accept only their own class."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec
@@ -25,7 +23,7 @@ def encode_default(default: Any) -> bytes | None:
     """Encodes a default by its own type. Returns None if that type is not supported."""
     try:
         return encode(ordered(default, digits=True, offsets=True, models=True))
-    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError):
+    except TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError:
         return None
 
 

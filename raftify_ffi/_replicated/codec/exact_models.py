@@ -7,8 +7,6 @@ Both are restored as they are, because a command can tell them from the declared
 a node that has restarted.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple

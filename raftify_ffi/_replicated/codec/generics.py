@@ -2,8 +2,6 @@
 supplies the type arguments, which are substituted into its fields and commands.
 """
 
-from __future__ import annotations
-
 import inspect
 import typing
 from typing import Any

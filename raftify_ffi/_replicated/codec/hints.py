@@ -1,7 +1,5 @@
 """Resolves the annotations of `Replicated` classes and their methods, including those that are strings."""
 
-from __future__ import annotations
-
 import builtins
 import inspect
 import sys
@@ -62,9 +60,5 @@ def field_hints(cls: type[Any], names: dict[str, Any]) -> dict[str, Any]:
 def method_hints(function: Callable[..., Any], home: type[Any], names: dict[str, Any]) -> dict[str, Any]:
     """Returns the annotations of a method that is defined in the body of `home`."""
     unwrapped = inspect.unwrap(function)
-    if sys.version_info < (3, 11):
-        # Before Python 3.11 `amount: int = None` comes out as `int | None`, and nodes would differ.
-        function = types.FunctionType(unwrapped.__code__, unwrapped.__globals__, closure=unwrapped.__closure__)
-        function.__annotations__ = unwrapped.__annotations__
     scope = _scope(home, getattr(unwrapped, "__globals__", {}), names)
     return typing.get_type_hints(function, localns=scope, include_extras=True)

@@ -4,12 +4,10 @@ msgspec decodes a value of a class that it does not know without a type, and the
 decoder validates `Json`, wherever it occurs in a type.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import ValidationError
 
@@ -96,6 +94,6 @@ def check_argument_depth(arguments: dict[str, Any]) -> None:
 
 if TYPE_CHECKING:
     #: The annotation for any JSON value, in fields, arguments and results. Type checkers treat it as `Any`.
-    Json: TypeAlias = Any
+    type Json = Any
 else:
     Json = json_type(MAX_DEPTH)

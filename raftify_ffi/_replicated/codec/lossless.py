@@ -8,11 +8,9 @@ A check may reject a valid value, which only costs time. It must never accept on
 copy would not be `identical` (`compare.py`), because old entries must replay to the same results.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Iterable
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cached_property, partial, reduce
 from math import inf
@@ -212,7 +210,7 @@ def _time_test(cls: type[Any], requires_zone: bool | None, in_model: bool) -> _T
     def is_utc_or_naive(value: Any) -> bool:
         if type(value) is not cls or value.fold:
             return False
-        if value.tzinfo is timezone.utc:
+        if value.tzinfo is UTC:
             return allows_utc
         if value.tzinfo is None:
             return allows_naive

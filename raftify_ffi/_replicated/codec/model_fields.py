@@ -3,8 +3,6 @@
 It imports from pydantic only once it has been given a model, so the application has imported it already.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import types

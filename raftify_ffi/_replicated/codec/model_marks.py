@@ -1,7 +1,5 @@
 """The keys with which a snapshot stores a pydantic model that differs from its declared type (`exact_models.py`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec import msgpack

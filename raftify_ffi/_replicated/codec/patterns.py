@@ -4,8 +4,6 @@ pydantic matches in linear time, so ordinary models have such patterns. How they
 commands from `LINEAR_PATTERN_FORMAT` on, so changing it needs a new library format.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import re
@@ -124,14 +122,14 @@ class PatternCheck:
             return False
         try:
             return not any(self._mismatches(msgpack.decode(data)))
-        except (TypeError, ValueError, RecursionError, MemoryError, msgspec.DecodeError):
+        except TypeError, ValueError, RecursionError, MemoryError, msgspec.DecodeError:
             return False
 
     def check(self, data: Any) -> None:
         """Raises msgspec's error if a string does not match. The data must be valid apart from that."""
         try:
             plain = msgpack.decode(data)
-        except (TypeError, msgspec.DecodeError):
+        except TypeError, msgspec.DecodeError:
             return  # a key contains a map, which only its type can decode
 
         if mismatch := next(self._mismatches(plain), ""):

@@ -1,7 +1,5 @@
 """Recognizes the record classes whose instances are nothing but their fields."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import inspect

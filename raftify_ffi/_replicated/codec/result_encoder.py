@@ -1,7 +1,5 @@
 """Encodes the results of methods. `rows.py` extends this for the rows of tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -71,7 +69,7 @@ class ResultEncoder:
             if isinstance(value, tuple):
                 return data
             is_unchanged = getattr(value, "__dict__", None) == getattr(decoded, "__dict__", None)
-        except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
             return None
         return data if is_unchanged else None
 

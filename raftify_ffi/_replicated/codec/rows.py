@@ -1,7 +1,5 @@
 """Encodes and decodes the rows of tables. They are encoded like results, except that they may keep named time zones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property

@@ -4,8 +4,6 @@ A table then keeps its rows. That decides the bytes of a state, so accepting fur
 new library format.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any, Final
 
@@ -105,5 +103,5 @@ def _has_same_default(old: seen.Field, new: seen.Field) -> bool:
         return True
     try:
         return msgpack.encode(old.default) == msgpack.encode(new.default)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return False

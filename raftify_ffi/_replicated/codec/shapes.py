@@ -1,7 +1,5 @@
 """The structure of a declared type, so that a large value can be encoded and verified piece by piece."""
 
-from __future__ import annotations
-
 import typing
 from functools import cached_property
 from typing import Any, Final, NamedTuple

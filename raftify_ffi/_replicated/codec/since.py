@@ -1,11 +1,9 @@
 """`Since`: the marker of what a class version adds. `additions.py` converts values between the versions."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -13,8 +11,6 @@ import msgspec
 ADDED_MEMBERS: Final = "__raftify_since__"
 #: Begins the key of an added value in a `Literal`'s metadata. Each has its own, because msgspec merges markers by key.
 VALUE_MARKER: Final = "raftify_since:"
-
-E = TypeVar("E", bound=enum.Enum)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -42,7 +38,7 @@ class Since:
         if type(self.version) is not int or self.version < 2:
             raise TypeError(f"Since({self.version!r}): the version must be an integer of at least 2")
 
-    def members(self, *names: str) -> Callable[[type[E]], type[E]]:
+    def members[E: enum.Enum](self, *names: str) -> Callable[[type[E]], type[E]]:
         """Marks members of an enum as added: `@Since(2).members("CANCELLED")` above its class. Until the version is
         active, a call that passes one is refused.
         """

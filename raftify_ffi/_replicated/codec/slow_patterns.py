@@ -3,8 +3,6 @@
 This decides the outcomes of commands, so changing it needs a new library format.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final

@@ -4,8 +4,6 @@ An activation then skips its check. That decides the outcome for an invalid stat
 further types needs a new library format.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Conversions that can pause, because their values may be of any size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ and it converts an int to the declared `float` or `Decimal`. `StoredDecoder` dec
 that do neither, and then builds the real objects.
 """
 
-from __future__ import annotations
-
 import collections
 import copy
 import dataclasses

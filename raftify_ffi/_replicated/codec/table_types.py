@@ -1,7 +1,5 @@
 """The base classes by which the codec recognizes tables. `table/` implements them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

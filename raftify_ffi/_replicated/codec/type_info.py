@@ -1,7 +1,5 @@
 """Converts annotations to the trees of `msgspec.inspect`, and back. A pydantic model is one more kind of record in them."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import typing

@@ -3,8 +3,6 @@
 It accepts any name, because the text may name a part, or a type of a later release.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Builds types from the text that `annotations.py` produces, for clients that do not have the class."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import decimal

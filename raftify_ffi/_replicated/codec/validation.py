@@ -4,8 +4,6 @@ msgspec ignores unknown fields of a dataclass, and lets the class supply default
 a call and the state that it produces would change their meaning when the application changes a default.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import gc
 from collections import Counter

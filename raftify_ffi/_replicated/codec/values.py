@@ -4,8 +4,6 @@ msgspec encodes a value by its actual type, not by its annotation. A value that 
 lossless (`lossless.py`) is therefore decoded again with its annotation before it is accepted.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Converts values to a type that is equal or wider, also if it consists of copies of the original classes."""
 
-from __future__ import annotations
-
 import operator
 import typing
 from collections.abc import Callable

@@ -4,15 +4,13 @@ The ordinary encoding keeps only a UTC offset in whole minutes. A value that has
 extension. Otherwise a restarted node would compute other times than the rest, for example across a daylight saving change.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import re
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from datetime import datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from functools import lru_cache
 from importlib import import_module
 from typing import Any, Final, Literal
@@ -93,7 +91,7 @@ def _is_from_file(zone: tzinfo) -> bool:
 
 def _needs_extension(value: datetime | time) -> bool:
     zone = value.tzinfo
-    if zone is None or zone is timezone.utc:
+    if zone is None or zone is UTC:
         return bool(value.fold)
     if (offset := zone.utcoffset(None)) is None:
         return _named(zone) is not None  # the rules of any other zone cannot be stored
@@ -147,7 +145,7 @@ def decode_if_zoned(data: Any) -> Any:
 
     try:
         plain = msgpack.decode(data, ext_hook=from_extension)
-    except (TypeError, msgspec.DecodeError):
+    except TypeError, msgspec.DecodeError:
         return None
     return plain if times else None
 

@@ -1,7 +1,5 @@
 """The messages for a release that does not fit the state of a datastore."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """`Datastore`, and the rules for the definition of one. Clients load this, so it imports no machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 

@@ -4,8 +4,6 @@ The commands write to the real tables, so each sees the changes of the earlier o
 other code runs. The engine prepares no further batch until this one is applied or discarded (S27, prepare step).
 """
 
-from __future__ import annotations
-
 import math
 import time
 import traceback

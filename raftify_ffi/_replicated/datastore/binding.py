@@ -4,8 +4,6 @@ The object's tables share their rows with the contents. Only the thread that run
 `RUNNING.moment`, and every other write raises.
 """
 
-from __future__ import annotations
-
 import copy
 import inspect
 from collections.abc import Generator, Iterator

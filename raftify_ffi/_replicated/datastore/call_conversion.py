@@ -3,8 +3,6 @@
 It validates nothing. Whatever it does not recognize stays as it is, and the decoder then rejects it.
 """
 
-from __future__ import annotations
-
 import reprlib
 from abc import ABC, abstractmethod
 from collections.abc import Container

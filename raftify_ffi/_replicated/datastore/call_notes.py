@@ -3,8 +3,6 @@
 It travels with every call. If the node had to ask for it, later commands of the session would pass the one that is resent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

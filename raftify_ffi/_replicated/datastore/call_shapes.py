@@ -3,8 +3,6 @@
 A *place* names a position within a call, such as `order.lines[].count`, or within its result, such as `return.total`.
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 from collections.abc import Callable, Iterator, Mapping

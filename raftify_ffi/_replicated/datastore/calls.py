@@ -3,8 +3,6 @@
 A call or a result that has exactly the reader's types takes the ordinary decoder. Any other is converted first.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What one command of a datastore has changed on the leader, and the limits of its size."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, Final

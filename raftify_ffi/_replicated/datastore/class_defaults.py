@@ -4,8 +4,6 @@ msgspec decodes a dataclass without the attributes that its data lacks, and lets
 msgspec's encoder sees those.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from typing import Any

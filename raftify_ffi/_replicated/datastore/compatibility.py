@@ -1,7 +1,5 @@
 """Decides what a release may do with a state that has some recorded schema (S54, datastores)."""
 
-from __future__ import annotations
-
 from ..._errors import WrongDirectory
 from ..definition.interface import Interface
 from .advice import conflict_text, refusal, uncovered_text

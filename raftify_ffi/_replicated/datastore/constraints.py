@@ -1,7 +1,5 @@
 """Finds the constraint violations in a decoded row, so that a change can keep the existing ones."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from typing import Any
 

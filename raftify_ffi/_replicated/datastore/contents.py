@@ -1,7 +1,5 @@
 """`Contents`: the state of a datastore, as a schema and bytes. Nothing here uses the application's class."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..._capacity.ledger import Account, Measured

@@ -1,7 +1,5 @@
 """Hashes the state of a datastore, for comparison with the other nodes (S25, state digests)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final

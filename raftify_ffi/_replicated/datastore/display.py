@@ -1,7 +1,5 @@
 """Summarizes a datastore's log entries for people. It does not need the class."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

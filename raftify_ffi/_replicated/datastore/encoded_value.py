@@ -1,7 +1,5 @@
 """The value of a field that is not a table, while it is stored as bytes and decoded on first use."""
 
-from __future__ import annotations
-
 import operator
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ msgspec's encoder omits the defaults that only a dataclass holds (`class_default
 then see its own defaults instead.
 """
 
-from __future__ import annotations
-
 import enum
 from functools import cached_property
 from typing import Any, Final

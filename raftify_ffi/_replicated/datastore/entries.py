@@ -1,7 +1,5 @@
 """The format of a datastore's log entries (docs/internals/objects-format.md, "Datastores")."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Checks the values that a datastore's command has assigned to the fields that are not tables."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

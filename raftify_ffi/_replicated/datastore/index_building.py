@@ -1,7 +1,5 @@
 """Gives the tables of a node's `Contents` the indexes that its class declares (S54, datastores)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

@@ -4,8 +4,6 @@ It inherits queries, watches and migrations from `Machine`. While the state's ve
 to be converted, it has no `Contents`, and `Machine` does everything.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
@@ -226,7 +224,7 @@ class DatastoreMachine(Machine, Prepare):
                     self._use_schema(binding, version)
                 elif entry.fields:
                     binding.show_fields(entry.fields)
-            except (MemoryError, LocalFault):
+            except MemoryError, LocalFault:
                 raise
             except Exception as error:
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error

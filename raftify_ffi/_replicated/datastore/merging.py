@@ -1,7 +1,5 @@
 """Compares a release's types with the recorded schema, and merges the two. This does no I/O, and needs no class."""
 
-from __future__ import annotations
-
 import enum
 import json
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Stores the object that a migration has built as new `Contents`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..codec.additions import Default

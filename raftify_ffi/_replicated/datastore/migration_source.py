@@ -3,8 +3,6 @@
 The `before=` class has the recorded types. It uses the release's own classes wherever they can read the data.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

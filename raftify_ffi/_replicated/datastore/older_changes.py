@@ -1,7 +1,5 @@
 """The changes of a command whose release does not declare every stored field of its records."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, NamedTuple

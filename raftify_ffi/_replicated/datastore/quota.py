@@ -1,7 +1,5 @@
 """Decides whether the growth of a batch's commands fits into the state quota (S28, state quota)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

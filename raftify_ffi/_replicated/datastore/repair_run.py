@@ -3,8 +3,6 @@
 It writes encoded rows, so it also reaches the tables, fields and values that the leader's release does not declare.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Final

@@ -3,8 +3,6 @@
 Keys, rows and the values of fields are encoded as they are stored. `repair_run.py` runs these commands.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The keyword `retired=` of a datastore: checks its entries, and names the records to which they refer."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator
 from typing import Any, Final

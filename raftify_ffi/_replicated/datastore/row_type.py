@@ -1,7 +1,5 @@
 """How a datastore encodes and decodes its rows. Its other fields are stored in the same way."""
 
-from __future__ import annotations
-
 import functools
 import re
 import typing

@@ -3,8 +3,6 @@
 A schema has no constraints, commands, or names of classes, so a release can change those freely.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
@@ -191,7 +189,7 @@ class _Describer:
         try:
             encode = RowEncoder(analyze_type(with_any_as_json(annotation_of(info)))).encode
             return bytes(in_format(DATASTORE_FORMAT, encode, default))
-        except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
             return None
 
 

@@ -4,8 +4,6 @@ MessagePack has several spellings of most values, but indexes and the conversion
 check returns the value as a command would have encoded it, apart from the order of fields and of a set's items.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime, time

@@ -3,8 +3,6 @@
 It has the framing and the head of other classes' states, but its rows need no class to be read.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from itertools import islice
@@ -118,7 +116,7 @@ def head_if_any(data: bytes) -> dict[str, Any] | None:
     """Returns None unless the data starts with the head of a class's state. Raises `FormatTooNew`."""
     try:
         return head_of(data) if data.startswith(ROW) else None
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None
 
 

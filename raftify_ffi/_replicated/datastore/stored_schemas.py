@@ -1,7 +1,5 @@
 """Finds the last schema in a snapshot and its log, without loading the state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

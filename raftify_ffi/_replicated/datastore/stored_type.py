@@ -4,8 +4,6 @@ A stored record may lack fields, which then have their recorded defaults, and ma
 declare. The conversions leave all other bytes as they are, so time zones and large ints pass through unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cached_property
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Records what the commands of a batch write to the leader's state, and undoes it."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Protocol
 
 from ..._apply.faults import LocalFault

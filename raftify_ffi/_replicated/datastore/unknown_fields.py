@@ -11,8 +11,6 @@ default, or the field is retired. The objects of the application have no place f
   the same row, and stay there.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The rejection of a call by a release that is older than a value in a row, or in another field."""
 
-from __future__ import annotations
-
 import reprlib
 from typing import Any
 

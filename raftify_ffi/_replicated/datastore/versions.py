@@ -1,7 +1,5 @@
 """The versions of a datastore: their hashes, and which of them a stored state has."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 from typing import Any, Final

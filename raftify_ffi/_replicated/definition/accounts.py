@@ -6,8 +6,6 @@ account for them or bounds them. Each base class may have its own list and hooks
 combine several of the kit's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import is_not
 from typing import Any

@@ -5,8 +5,6 @@ its hashes before it has a state, so the hash counts the handler in both cases. 
 so that a release which adds the marker agrees with the previous one on calls and snapshots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
 from typing import Any

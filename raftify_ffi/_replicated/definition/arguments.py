@@ -1,7 +1,5 @@
 """Encodes and decodes the arguments of a command or query, as declared. Every argument is always sent, by name."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property, partial

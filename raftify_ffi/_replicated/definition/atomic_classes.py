@@ -1,7 +1,5 @@
 """Reads `atomic=` in a `class` statement, and rejects the fields that a transaction could not undo."""
 
-from __future__ import annotations
-
 import inspect
 import typing
 from typing import Any, Final

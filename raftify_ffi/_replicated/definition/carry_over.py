@@ -1,7 +1,5 @@
 """Gives the state of a `before=` version the fields that its `upgrade` need not set."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import traceback

@@ -1,7 +1,5 @@
 """The points at which a datastore's definition is read differently from that of other classes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..table.field import TableType

@@ -7,16 +7,11 @@ cannot do so declares its `result`, and its part asks for verdicts on all comman
 A query runs on one node and at one index. It reserves the memory for its result before it copies the stored data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..context import RUNNING
 from .methods import Command, Cost
-
-C = TypeVar("C", bound=Command[Any, Any, Any])
-T = TypeVar("T")
 
 #: A result is built, encoded, and decoded again to validate it. That takes this much for each item and each byte.
 _ITEM_BYTES: Final = 450
@@ -25,7 +20,7 @@ _BYTES_PER_BYTE: Final = 4
 _RESERVATION_STEP_BYTES: Final = 1 << 19
 
 
-def costs(
+def costs[C: Command[Any, Any, Any]](
     *,
     value_copies: int = 0,
     step_bytes: int = 0,
@@ -41,7 +36,7 @@ def costs(
     return mark
 
 
-def heartbeat(command: C) -> C:
+def heartbeat[C: Command[Any, Any, Any]](command: C) -> C:
     """Marks a command that only keeps something alive, and may be applied twice.
 
     An overloaded leader logs it first, and it costs read scopes no barrier (`_calls/call_marks.py`).
@@ -58,7 +53,7 @@ def reserve_result(what: str, items: int, size: int) -> None:
         reservation.grow_to(f"reading {what}", items * _ITEM_BYTES + size * _BYTES_PER_BYTE)
 
 
-def collect_result(what: str, items: Iterable[T], size_of: Callable[[T], int]) -> list[T]:
+def collect_result[T](what: str, items: Iterable[T], size_of: Callable[[T], int]) -> list[T]:
     """Returns the items of a result whose size is not known in advance, and calls `reserve_result` as it grows."""
     found, size, reserved = list[T](), 0, 0
     for item in items:

@@ -3,8 +3,6 @@
 Never add it to the outcome of a command, whose text must not change.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable
 from typing import Any

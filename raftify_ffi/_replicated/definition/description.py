@@ -1,7 +1,5 @@
 """Describes the commands and queries of a class as plain data, for clients that do not have the class."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from typing import Any, Literal

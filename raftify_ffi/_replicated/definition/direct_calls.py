@@ -5,8 +5,6 @@ may be a base class that is not atomic. A wrapper in the subclass would hide the
 the hashes of code. For the objects of other classes, and on a node, a wrapper only passes the call on.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable

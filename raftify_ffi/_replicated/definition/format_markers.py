@@ -15,16 +15,11 @@
 A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from ..formats import NO_FORMAT
 from .methods import Command
-
-C = TypeVar("C", bound=Command[Any, Any, Any])
-T = TypeVar("T", bound=type[Any])
 
 
 class Added(NamedTuple):
@@ -69,7 +64,7 @@ class Converting(Protocol):
         """
 
 
-def changed_in(format: int) -> Callable[[T], T]:
+def changed_in[T: type[Any]](format: int) -> Callable[[T], T]:
     """Marks a class that behaves differently from this library format on."""
 
     def mark(cls: T) -> T:
@@ -79,22 +74,22 @@ def changed_in(format: int) -> Callable[[T], T]:
     return mark
 
 
-def added_in(format: int) -> Callable[[C], C]:
+def added_in[C: Command[Any, Any, Any]](format: int) -> Callable[[C], C]:
     """Marks a command that older library formats reject as unknown."""
     return _callable_in(range(format, NO_FORMAT))
 
 
-def internal_from(format: int) -> Callable[[C], C]:
+def internal_from[C: Command[Any, Any, Any]](format: int) -> Callable[[C], C]:
     """Marks a command that needs `INTERNAL_PREFIX` from this library format on."""
     return _callable_in(range(1, format))
 
 
-def internal_in(format: int) -> Callable[[C], C]:
+def internal_in[C: Command[Any, Any, Any]](format: int) -> Callable[[C], C]:
     """Marks a command that is new in this library format, and always needs `INTERNAL_PREFIX`."""
     return _callable_in(range(format, format))
 
 
-def _callable_in(formats: range) -> Callable[[C], C]:
+def _callable_in[C: Command[Any, Any, Any]](formats: range) -> Callable[[C], C]:
     def mark(command: C) -> C:
         command.formats = formats
         return command

@@ -5,8 +5,6 @@ compare that description and its hash with their own, and have stored both. So t
 same description, and a state's head has the exact one beside it.
 """
 
-from __future__ import annotations
-
 import bisect
 import hashlib
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """`Interface`: one version of a class, as the log and snapshots see it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

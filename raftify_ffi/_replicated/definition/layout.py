@@ -5,8 +5,6 @@ are stored as rows alongside those of the root class, so that large ones can be 
 refers to a field of a part: `locks.owner`.
 """
 
-from __future__ import annotations
-
 import copy
 import types
 from collections.abc import Callable, Iterator

@@ -2,22 +2,14 @@
 preserve the signature for type checkers.
 """
 
-from __future__ import annotations
-
 import copy
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, overload
 
 if TYPE_CHECKING:
     from .signature import Signature
 
-S = TypeVar("S")
-S_contra = TypeVar("S_contra", contravariant=True)
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-Hook = TypeVar("Hook", bound=Callable[[Any], None])
 
 #: The attribute in which `on_activation` leaves its versions on a function.
 ACTIVATION_VERSION: Final = "__raftify_activation__"
@@ -36,7 +28,7 @@ class Cost(NamedTuple):
     result: Callable[..., int] | None
 
 
-class Method(Generic[S_contra, P, R_co]):
+class Method[S, **P, R]:
     """A method that can be passed to `call`, such as `Accounts.withdraw`. On an instance, `Accounts().withdraw` is an
     ordinary method. The attributes are internal and may change.
     """
@@ -46,10 +38,10 @@ class Method(Generic[S_contra, P, R_co]):
     #: Whether it only keeps something alive (`costs.py`).
     is_heartbeat = False
 
-    def __init__(self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None) -> None:
+    def __init__(self, function: Callable[Concatenate[S, P], R], name: str | None = None) -> None:
         if not inspect.isfunction(function):
             raise TypeError(f"@{self.what} must be applied directly to a method, not to {function!r}")
-        self.function: Callable[..., R_co] = function
+        self.function: Callable[..., R] = function
         # `help()` and `inspect.signature` follow this.
         self.__wrapped__ = function
         self.__doc__ = function.__doc__
@@ -75,16 +67,16 @@ class Method(Generic[S_contra, P, R_co]):
         self.__name__ = name
         self.home = owner
 
-    def of(self, owner: type[Any]) -> Method[S_contra, P, R_co]:
+    def of(self, owner: type[Any]) -> Method[S, P, R]:
         """Returns a copy of this method for a class that inherits it."""
         mine = copy.copy(self)
         mine.owner, mine.signature = owner, None
         return mine
 
     @overload
-    def __get__(self, instance: None, owner: type[Any]) -> Method[S_contra, P, R_co]: ...
+    def __get__(self, instance: None, owner: type[Any]) -> Method[S, P, R]: ...
     @overload
-    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else self.function.__get__(instance)
 
@@ -101,13 +93,13 @@ class Method(Generic[S_contra, P, R_co]):
         return f"<{self.what} {self.owner.__name__ if self.owner else '?'}.{self.__name__}>"
 
 
-class Command(Method[S_contra, P, R_co]):
+class Command[S, **P, R](Method[S, P, R]):
     """A method decorated with `@command`. Pass it to `call` to run it on every node."""
 
     what = "command"
 
     def __init__(
-        self, function: Callable[Concatenate[S_contra, P], R_co], name: str | None = None, since: int | None = None
+        self, function: Callable[Concatenate[S, P], R], name: str | None = None, since: int | None = None
     ) -> None:
         super().__init__(function, name)
         self.since = since
@@ -117,30 +109,30 @@ class Command(Method[S_contra, P, R_co]):
         self.cost: Cost | None = None
 
     @overload
-    def __get__(self, instance: None, owner: type[Any]) -> Command[S_contra, P, R_co]: ...
+    def __get__(self, instance: None, owner: type[Any]) -> Command[S, P, R]: ...
     @overload
-    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else instance.raft._bound(self.function, instance)
 
 
-class Query(Method[S_contra, P, R_co]):
+class Query[S, **P, R](Method[S, P, R]):
     """A method decorated with `@query`. Pass it to `call` or `watch` to read the state."""
 
     what = "query"
 
     @overload
-    def __get__(self, instance: None, owner: type[Any]) -> Query[S_contra, P, R_co]: ...
+    def __get__(self, instance: None, owner: type[Any]) -> Query[S, P, R]: ...
     @overload
-    def __get__(self, instance: S_contra, owner: type[Any] | None = None) -> Callable[P, R_co]: ...
+    def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else self.function.__get__(instance)
 
 
 @overload
-def command(function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ...
+def command[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> Command[S, P, R]: ...
 @overload
-def command(
+def command[S, **P, R](
     *,
     name: str | None = None,
     since: int | None = None,
@@ -189,9 +181,9 @@ def command(
 
 
 @overload
-def query(function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]: ...
+def query[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> Query[S, P, R]: ...
 @overload
-def query(*, since: int | None = None) -> Callable[[Callable[Concatenate[S, P], R]], Query[S, P, R]]: ...
+def query[S, **P, R](*, since: int | None = None) -> Callable[[Callable[Concatenate[S, P], R]], Query[S, P, R]]: ...
 def query(function: Any = None, /, *, since: int | None = None) -> Any:
     """Marks a method that reads the state without changing it. A call is linearizable, and adds no log entry.
 
@@ -209,7 +201,7 @@ def query(function: Any = None, /, *, since: int | None = None) -> Any:
     return mark if function is None else mark(function)
 
 
-def on_activation(version: int) -> Callable[[Hook], Hook]:
+def on_activation[Hook: Callable[[Any], None]](version: int) -> Callable[[Hook], Hook]:
     """Marks a method that fills in or converts existing data when a version of the class is activated.
 
     It runs once on every node, at the log entry of the activation, so it must be deterministic. It can use everything

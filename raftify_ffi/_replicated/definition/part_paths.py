@@ -1,7 +1,5 @@
 """Resolves a path of names and keys to a part of the state, and runs commands and queries on that part."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Detects a query that changes the state, which would affect only one node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

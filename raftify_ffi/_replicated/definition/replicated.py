@@ -1,7 +1,5 @@
 """`Replicated`, the base class of state machines written as classes, and the inspection of its subclasses."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools
@@ -12,7 +10,7 @@ import typing
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from ..._legacy.format_1_messages import message_in
 from ..._util.imported_files import record_imported_files
@@ -41,8 +39,6 @@ from .methods import ACTIVATION_VERSION, Command, Method
 from .signature import Signature, analyze_type_of
 from .transactions import Transactions, transactions_of
 from .upgrades import check_upgrade, lowest_version
-
-T = TypeVar("T")
 
 #: Replaces `NOT_STATE_ADVICE` for an object that a command creates outside the state. It must not change.
 _ADVICE_IN_OUTCOMES: Final = "Keep what is not replicated state, such as a logger, at module level or in a ClassVar"
@@ -327,7 +323,7 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
     return Part(where, field, declared_fields_only(annotation), layout, keys)
 
 
-def declared_fields_only(cls: type[T]) -> type[T]:
+def declared_fields_only[T](cls: type[T]) -> type[T]:
     """Makes a class reject undeclared attributes, and convert what is assigned to its tables.
 
     The kit's parts call this when they are defined. They and applications' subclasses must behave the same
@@ -605,7 +601,7 @@ def layout_of(cls: type[Any]) -> Layout:
     return _named(cls, _layout_of)
 
 
-def _named(cls: type[Any], look: Callable[[type[Any]], T]) -> T:
+def _named[T](cls: type[Any], look: Callable[[type[Any]], T]) -> T:
     if cls is Replicated:
         raise TypeError("Replicated is a base class; define a subclass and use that instead")
     try:

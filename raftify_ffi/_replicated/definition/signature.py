@@ -1,7 +1,5 @@
 """The signature of a command or query in one class version: it encodes calls, runs them, and decodes their results."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools

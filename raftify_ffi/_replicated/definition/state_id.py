@@ -5,8 +5,6 @@ assumption. So does any snapshot, or another node, if the replicas have diverged
 library's query `with_state_id`, whose result also identifies the state that produced it.
 """
 
-from __future__ import annotations
-
 import secrets
 from typing import Final, NamedTuple
 

@@ -3,16 +3,12 @@
 The row becomes part of the activation's outcome. That of a deterministic class must stay as it is in earlier releases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._util.blame import blame_row
 from ..table.changes import Changes
 from ..table.field import TableBackedMapping
-
-T = TypeVar("T")
 
 
 class TracedChanges(Changes):
@@ -26,7 +22,7 @@ class TracedChanges(Changes):
         self._last_row = table, key
         super().write(table, key, value)
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         try:
             return call()
         except Exception as error:

@@ -3,12 +3,10 @@
 The texts of the errors are the outcomes of commands, so they must not change.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -23,8 +21,6 @@ from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
 from .layout import Layout
 from .traced_changes import TracedChanges
-
-T = TypeVar("T")
 
 #: This decides the outcomes of commands. Never change it, nor how rows are counted.
 COMMAND_LIMIT: Final = RowLimit(rows=250_000, size=128 << 20)
@@ -44,7 +40,7 @@ class Transactions:
         self._always_valid = {name: _always_valid_classes(kind) for name, kind in layout.fields.items()}
         self._indexes = {name: table.indexes for name, table in layout.tables.items() if table.indexes is not None}
 
-    def run(
+    def run[T](
         self, where: str, state: Any, method: Callable[[Any, Any], T], argument: Any, limit: RowLimit | None = None
     ) -> T:
         """Calls `method(state, argument)`. Any exception leaves the state as it was."""
@@ -122,7 +118,7 @@ def transactions_of(layout: Layout) -> Transactions:
     return Transactions(layout)
 
 
-def run_unchecked(name: str, state: Any, call: Callable[[], T], *, is_migration: bool) -> T:
+def run_unchecked[T](name: str, state: Any, call: Callable[[], T], *, is_migration: bool) -> T:
     """Calls `__init__` or an activation's method, and stores the rows that it has changed. The node checks the fields
     afterwards, and discards or restores the state after a failure.
     """

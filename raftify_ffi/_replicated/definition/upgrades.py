@@ -2,8 +2,6 @@
 defined.
 """
 
-from __future__ import annotations
-
 import types
 from typing import Any
 

@@ -5,8 +5,6 @@ carries the leader's hash of the pass so far. A node abstains for the rest of th
 restart, or if its hash differs. That difference has been reported, and later slices would blame the wrong keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final

@@ -7,13 +7,11 @@ dict counts, because snapshots preserve it and iteration exposes it.
 Changing this form or any weight requires a new `DIGEST_VERSION` in `passes.py`.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from typing import Any, Final
@@ -36,7 +34,7 @@ _TEXT_WEIGHT: Final = 6
 _MIN_INT: Final = -(1 << 63)
 _MAX_INT: Final = (1 << 64) - 1
 _MAX_SHOWN_CHARS: Final = 200
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -89,7 +87,7 @@ def _datetime(value: datetime) -> Any:
     if value.utcoffset() is None:
         return {"datetime": value.isoformat()}
     try:
-        return {"datetime": value.astimezone(timezone.utc).isoformat()}
+        return {"datetime": value.astimezone(UTC).isoformat()}
     except OverflowError:
         return {"datetime": str(value - _EPOCH)}
 

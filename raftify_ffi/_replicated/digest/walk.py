@@ -11,8 +11,6 @@ indexes. Commands run during the pauses. Invariants:
 - A light value is one entry. A heavy one is expanded into its own entries, so that no entry takes long.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections import deque
@@ -57,7 +55,7 @@ class Pause(enum.Enum):
     SORTED = enum.auto()
 
 
-Steps = Generator[Pause, None, None]
+Steps = Generator[Pause]
 #: Returns the current value at some path, or `MISSING`.
 Fetch = Callable[[], Any]
 #: Returns the child of a container, or `MISSING`. The container may have been replaced by any other value.

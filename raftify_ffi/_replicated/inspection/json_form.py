@@ -4,8 +4,6 @@ A value has its ordinary JSON form wherever its type makes that unambiguous. In 
 another member is wrapped in an object that names its own, such as `{"$float": "NaN"}` for `float | str`.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Converts between the encoded keys of a table and JSON. A key has the same form as a value of its type."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, datetime
 from functools import cached_property, partial

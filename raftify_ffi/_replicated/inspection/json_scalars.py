@@ -1,7 +1,5 @@
 """The JSON forms of scalars. `json_form.py` describes the whole form."""
 
-from __future__ import annotations
-
 import base64
 import math
 import re
@@ -163,7 +161,7 @@ def is_base64(value: Any) -> bool:
 def from_base64(value: dict[str, Any]) -> bytes:
     try:
         return base64.b64decode(value[BASE64], validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidValue(f"expected base64 with padding, got {quoted(value[BASE64])}") from None
 
 
@@ -200,7 +198,7 @@ class Formatted(MemberForm):
     def store(self, value: Any) -> Any:
         try:
             return msgspec.to_builtins(msgspec.convert(value, self._cls))
-        except (ValueError, msgspec.ValidationError):
+        except ValueError, msgspec.ValidationError:
             raise InvalidValue(
                 f"expected a {self._cls.__name__} such as {self._example}, got {quoted(value)}"
             ) from None

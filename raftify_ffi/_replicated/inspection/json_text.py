@@ -1,7 +1,5 @@
 """Parses and writes JSON text, and reports a value that does not fit its type."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable
@@ -74,7 +72,7 @@ def parse_json(text: str) -> Any:
         raise
     except json.JSONDecodeError as error:
         raise MalformedJson(f"invalid JSON at character {error.pos + 1}: {error.msg.removesuffix(' at')}") from None
-    except (ValueError, InvalidOperation):
+    except ValueError, InvalidOperation:
         raise MalformedJson("a number is too large; check it") from None
     except RecursionError:
         raise MalformedJson("the JSON is nested too deeply; flatten it") from None

@@ -8,8 +8,6 @@ The text is RFC 3339. A named zone follows in brackets, as in RFC 9557, and so d
     09:00:00+09:00[name=JST]
 """
 
-from __future__ import annotations
-
 import re
 from datetime import datetime, time, timedelta, timezone
 from functools import lru_cache
@@ -79,7 +77,7 @@ def zoned_text(extension: Extension) -> str:
 def _zone_if_any(key: str) -> ZoneInfo | None:
     try:
         return ZoneInfo(key)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return None
 
 
@@ -95,7 +93,7 @@ def stored_time(cls: Any, text: str) -> Any:
             return _extension(cls, found)
     except InvalidValue:
         raise
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         pass
     raise InvalidValue(f"expected a {cls.__name__} such as {_EXAMPLES[cls]}, got {quoted(text)}")
 

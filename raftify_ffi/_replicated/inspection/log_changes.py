@@ -3,8 +3,6 @@
 A log can hold as many rows as the state, so they are sorted in a temporary SQLite database, which has no name on disk.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import groupby

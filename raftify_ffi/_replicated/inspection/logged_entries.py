@@ -1,7 +1,5 @@
 """Shows what a datastore's log entry has changed, as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the state in the snapshot and the log of a node's directory."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager

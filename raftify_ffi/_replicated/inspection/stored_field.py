@@ -1,7 +1,5 @@
 """`StoredField`: a field of a class, with the JSON forms of its keys and values."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any, NamedTuple
 

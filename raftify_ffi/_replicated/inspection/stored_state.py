@@ -3,8 +3,6 @@
 It keeps only the positions of the state's pieces in memory, and reads one piece at a time.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Turns the type text in the head of a state into the form that a datastore's schema has."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..._util.models import UNSET_KEY

@@ -1,7 +1,5 @@
 """Decodes stored values without their types, and without loading their time zones."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -5,8 +5,6 @@ run a version that it does not support. `next_state.py` builds the new state at 
 state's head records its actual version, which is still the old one if the upgrade failed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import AsyncIterator, Iterator

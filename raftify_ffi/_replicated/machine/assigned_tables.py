@@ -4,8 +4,6 @@ The method cannot pause. So the field holds a copy that shares the source's page
 has returned or uses the field again.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ one in the log wins, whichever node wrote it, and later ones are ignored. All no
 of `__init__`, whatever code each of them runs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from ..._errors import InvalidConfig

@@ -1,7 +1,5 @@
 """Pauses a replay after certain entries, so that the state can be hashed there (S47, checked replay)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """What a node knows about a class from its definition alone, whichever state it has."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

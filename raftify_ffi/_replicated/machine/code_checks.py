@@ -1,7 +1,5 @@
 """The hooks through which a machine has its code checked (S29, changed code)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..definition.interface import Interface

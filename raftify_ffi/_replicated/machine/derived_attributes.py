@@ -1,7 +1,5 @@
 """Rebuilds what a record derives from its fields, which may be objects that an undo log cannot save."""
 
-from __future__ import annotations
-
 import inspect
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the command that a log entry calls. The text of a refusal is the entry's outcome, so it must not change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

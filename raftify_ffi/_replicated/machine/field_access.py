@@ -1,7 +1,5 @@
 """Observes which attributes of a state the application's code uses in an activation (S49, activations)."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading

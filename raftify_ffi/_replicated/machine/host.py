@@ -1,7 +1,5 @@
 """What a machine may use of the node that runs it."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ..._model.sizes import DEFAULT_MAX_PROPOSAL_BYTES

@@ -9,8 +9,6 @@ That cannot be enforced for the items of a NamedTuple or TypedDict, for the cons
 model, which uses its `__dict__` directly. These fields are reset when their version is activated.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools

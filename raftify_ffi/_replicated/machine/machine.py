@@ -5,8 +5,6 @@ queries, `activation.py` switches to a new version, and `snapshot/rows.py` write
 explains where the first state comes from.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The hooks through which a machine's commands and state are checked for mistakes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..definition.interface import Interface

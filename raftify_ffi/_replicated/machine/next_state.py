@@ -1,7 +1,5 @@
 """Builds the state of the next class version, at the log entry that activates it (S49, activations)."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -10,8 +10,6 @@ the memory. So it is a fault only where the leader has made sure that the call i
   rejection.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from typing import Final, NoReturn
@@ -87,6 +85,6 @@ def _is_well_formed(arguments: bytes | memoryview | msgspec.Raw) -> bool:
     """The leader cannot price a call whose lists claim more items than they have, but the decoder allocates for them."""
     try:
         msgpack.decode(arguments, type=msgspec.Raw)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return False
     return True

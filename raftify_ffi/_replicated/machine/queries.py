@@ -1,7 +1,5 @@
 """Answers queries to a state machine written as a class. Queries are encoded as calls, like commands in the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ Adding a field rewrites no row, so older rows get its default whenever they are 
 default that each field had when it became active.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..codec.additions import Default

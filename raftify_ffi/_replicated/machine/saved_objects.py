@@ -1,7 +1,5 @@
 """The entries of an undo log: what a batch of objects referred to when it was saved (S49, activations)."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs the steps of an activation in slices, between which the event loop runs (S49, activations)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

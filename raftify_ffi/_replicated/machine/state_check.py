@@ -1,7 +1,5 @@
 """Proves that a snapshot can hold a state, without keeping that snapshot (S49, activations)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -80,6 +78,6 @@ def _are_parts_valid(state: Any, path: tuple[Part, ...]) -> Steps:
                 if data is None:
                     return False
                 codec.reject_hidden_values(data)
-    except (TypeError, ValueError, msgspec.MsgspecError):
+    except TypeError, ValueError, msgspec.MsgspecError:
         return False
     return True

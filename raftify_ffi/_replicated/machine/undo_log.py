@@ -5,8 +5,6 @@ object, and for each page of a table. So it also restores an invalid value, and 
 several fields share.
 """
 
-from __future__ import annotations
-
 import types
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ Until then such a field has its default, so a new index answers "none" for data 
 because only the application knows whether that default is right.
 """
 
-from __future__ import annotations
-
 import ast
 import types
 from collections.abc import Callable, Iterable, Iterator

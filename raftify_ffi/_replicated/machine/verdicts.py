@@ -8,8 +8,6 @@ A small call can still add far more to the state than the engine expects, becaus
 engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.room`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any, Final
@@ -137,7 +135,7 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
         if contents_of(path, MAX_COMMAND_ITEMS).items > MAX_COMMAND_ITEMS:
             raise wrong_call("the path of the call is too long; check its encoding")
         steps = ResolvedPath(machine.interface, path).steps if path else []
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return 0  # running it gives the caller the right error, before any argument is decoded
     target, work, what = steps[-1][0] if steps else machine.interface, machine.work, _describe(call)
     quota = machine.size.limit if machine.size.is_enforced else None
@@ -217,7 +215,7 @@ def _small_growth(machine: MachineView, entry: bytes, pending: int) -> int:
     try:
         call = read_call(entry)
         steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return 0
     command = _declaration((steps[-1][0] if steps else machine.interface).cls, call.name)
     return 0 if command is None else _declared_growth(machine, steps, command, call, pending)
@@ -243,7 +241,7 @@ def _declared_growth(
         arguments = signature_of(command).peek(call.arguments)
         growth = cost.growth(*arguments)
         part = part_at(machine, steps) if cost.result else None
-    except (ValueError, TypeError, RecursionError, msgspec.MsgspecError):
+    except ValueError, TypeError, RecursionError, msgspec.MsgspecError:
         return len(call.arguments)  # an override has other parameters, or the call is invalid
     quota = machine.size.limit if machine.size.is_enforced else None
     if cost.result is not None and quota is not None and part is not None:
@@ -289,7 +287,7 @@ def frees_space(machine: MachineView, entry: bytes) -> bool:
     try:
         call = read_call(entry)
         steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return True
     signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)
     if signature is None:

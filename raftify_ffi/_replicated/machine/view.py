@@ -1,7 +1,5 @@
 """What queries and verdicts use of the machine that calls them."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ..._capacity.admission import WorkShare

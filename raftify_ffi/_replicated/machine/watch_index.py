@@ -12,8 +12,6 @@ Invariants:
   `Refused`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any, Final
@@ -83,7 +81,7 @@ class Watched:
                 self._moment._prefix_lengths.add(len(arguments[-1]))
             key = (target.name, asked.name, *arguments)
             hash(key)
-        except (TypeError, ValueError, RecursionError, msgspec.MsgspecError):
+        except TypeError, ValueError, RecursionError, msgspec.MsgspecError:
             return None  # the query can only fail
         return key
 

@@ -4,8 +4,6 @@ Both are encoded like a dict, but need up to twice its memory. So the encoded ar
 types, and only the maps that will become such records cost more.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable

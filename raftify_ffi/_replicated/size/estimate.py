@@ -8,8 +8,6 @@ state is to the quota, the more of it each command pays for. If the quota is not
 state pay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

@@ -6,8 +6,6 @@ deleting entries makes room immediately. Tables and the library's parts know the
 has it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Generator, Iterator, Sequence, Sized
@@ -80,7 +78,7 @@ class SizeWalk:
         """How many items the main containers have gained since they were visited. It is negative if they have shrunk."""
         return sum(map(len, self._watched)) - self.watched_items
 
-    def _walk(self, state: Replicated) -> Generator[None, None, None]:
+    def _walk(self, state: Replicated) -> Generator[None]:
         yield from self._column([state], 0)
         self._seen, self._entered, self._large_values = {}, {}, set()
 

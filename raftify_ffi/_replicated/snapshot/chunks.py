@@ -8,8 +8,6 @@ A container is split into several rows wherever the loader can join them. Any ot
 which is encoded twice, to measure it and to write it, so that it is never in memory as a whole.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -276,7 +274,7 @@ def _copy(shape: Shape, batch: Sequence[Sequence[Any]]) -> tuple[Columns, list[B
     columns = Columns(_SLOW_BATCH_OBJECTS if is_slow else BATCH_OBJECTS, BATCH_BYTES)
     try:
         return columns, [columns.copy(values) for values in batch]
-    except (TooLarge, RecursionError):
+    except TooLarge, RecursionError:
         return None
 
 

@@ -4,8 +4,6 @@ A column is a sequence with the same field of many objects, or with the items of
 runs in C, allocates nothing for each value, and measures the batch on the way.
 """
 
-from __future__ import annotations
-
 import enum
 import gc
 from collections import deque

@@ -1,7 +1,5 @@
 """Renders log entries in a human-readable form. It does not need the class that defines the command."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec
@@ -22,7 +20,7 @@ def shown(entry: bytes) -> dict[str, Any] | None:
         call = read_call(split_headroom(entry)[1].removeprefix(INTERNAL_PREFIX))
         arguments = msgpack.decode(call.arguments)
         path = {"at": msgpack.decode(call.path)} if bytes(call.path) else {}
-    except (ValueError, LookupError, TypeError, RecursionError, msgspec.MsgspecError):
+    except ValueError, LookupError, TypeError, RecursionError, msgspec.MsgspecError:
         return None
     if not isinstance(arguments, dict):
         return None

@@ -4,8 +4,6 @@ The hook may change the fields in place, so it must not get the state's own muta
 views of the large dicts and sets, which cost nothing. If it fails with those, it runs again on a complete copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from copy import deepcopy

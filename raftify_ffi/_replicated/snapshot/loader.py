@@ -1,7 +1,5 @@
 """Builds the fields of a state from its rows, creating parts as their rows arrive."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the value of a field from a state. A field inside a dict of parts reads as a dict of its values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Encodes the pieces of a state, and decodes each one again to check that a restore would not change it."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ Commands wait while the fields are captured, and continue while they are encoded
 No step blocks the event loop for more than a few milliseconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
@@ -231,7 +229,7 @@ class Reading:
     def _checked_head(self, row: bytes) -> dict[str, Any]:
         try:
             theirs = head_of(row)
-        except (ValueError, msgspec.MsgspecError):
+        except ValueError, msgspec.MsgspecError:
             raise self._foreign() from None
         name, version = theirs["class"], theirs["version"]
         kind = self.interface.cls.__name__
@@ -269,7 +267,7 @@ class Reading:
         try:
             old, new = msgspec.convert(head, type=Schema), schema_of(self.interface)
             changes, needs_migration = schema_changes(old, new, version), not keeps_fields(old, new)
-        except (ValueError, RecursionError, msgspec.MsgspecError):
+        except ValueError, RecursionError, msgspec.MsgspecError:
             changes, needs_migration = [Change("its header is invalid")], True
 
         text = (

@@ -6,12 +6,10 @@ enters the table once its samples turn up in other rows. Searching takes longer 
 repetitions, most rows are only sampled.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from itertools import islice, repeat
 from operator import attrgetter, is_
@@ -135,7 +133,7 @@ def _exact_keys(kind: type, values: Sequence[Any]) -> Iterable[Any]:
         return map(str, values)
     zone = values[0].tzinfo
     has_one_zone = all(map(is_, map(attrgetter("tzinfo"), values), repeat(zone)))
-    if has_one_zone and (zone is None or zone is timezone.utc) and not any(map(attrgetter("fold"), values)):
+    if has_one_zone and (zone is None or zone is UTC) and not any(map(attrgetter("fold"), values)):
         return map(_encode, values)  # `repr` takes ten times as long
     return map(repr, values)
 

@@ -12,8 +12,6 @@ A search runs backwards, which skips more of a typical page.
 Where pages begin and end differs between nodes. Nothing that a caller can observe may depend on it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, pairwise, repeat

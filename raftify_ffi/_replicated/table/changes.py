@@ -4,8 +4,6 @@ Assignments and deletions go straight to a table, so its length, keys and scans 
 beside it: the previous rows, for an undo, and the objects of the rows that the transaction has used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

@@ -1,12 +1,10 @@
 """What the fields that hold a table have in common: their declared type, and how snapshots store them."""
 
-from __future__ import annotations
-
 import copy
 import typing
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from functools import cached_property
-from typing import Any, ClassVar, Final, NoReturn, TypeVar
+from typing import Any, ClassVar, Final, NoReturn
 
 import msgspec
 
@@ -30,9 +28,6 @@ from .byte_table import ByteTable
 from .index_view import FieldIndexes
 from .keys import KeyCodec, has_only_original_types, key_codec
 from .table_dict import TableDict
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 #: The limits of a piece of a snapshot.
 PIECE_ENTRIES: Final = 1 << 9
@@ -120,7 +115,7 @@ class TableType:
         try:
             if self._encode_unchecked(value) == data:
                 return data
-        except (TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
             pass  # `encode` supports more, such as large ints
         return self.encode(value)
 
@@ -250,7 +245,7 @@ def _table_type(where: str, annotation: Any, recorded: list[Default]) -> TableTy
     return TableType(where, annotation).with_row_defaults(recorded)
 
 
-class TableBackedMapping(TableBacked, MutableMapping[K, V]):
+class TableBackedMapping[K, V](TableBacked, MutableMapping[K, V]):
     """A field with one of these as its annotation converts whatever is assigned to it."""
 
     __slots__ = ("_data", "declared")

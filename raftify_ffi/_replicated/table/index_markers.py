@@ -1,7 +1,5 @@
 """`Index` and `Unique`, with which a datastore declares the indexes of a table."""
 
-from __future__ import annotations
-
 import typing
 from typing import Annotated, Any
 

@@ -1,16 +1,11 @@
 """What a table knows about its indexes. Only datastores have any, so `datastore/indexes/` implements these classes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import Any, Generic, Protocol, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Any, Protocol
 
 
-class IndexView(ABC, Generic[K, V]):
+class IndexView[K, V](ABC):
     """The rows of a table in the order of an index, as `Table.by` returns them. Rows with equal values sort by key.
 
     `None` sorts first, and NaN and naive datetimes last. In a command, a lookup sees the command's own changes, and returns

@@ -1,10 +1,8 @@
 """Encodings of keys as bytes that sort like the keys themselves."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from enum import Enum, Flag
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -23,7 +21,7 @@ _ZERO: Final = b"\0\2"
 _MAX_INT_BYTES: Final = 127
 _INT_HEADERS: Final = [bytes((0x80 + length,)) for length in range(_MAX_INT_BYTES + 1)]
 
-_FIRST_INSTANT: Final = datetime.min.replace(tzinfo=timezone.utc)
+_FIRST_INSTANT: Final = datetime.min.replace(tzinfo=UTC)
 _ALL_INSTANTS: Final = datetime.max - datetime.min
 _MICROSECOND: Final = timedelta(microseconds=1)
 #: Makes room for the bounds that precede `_FIRST_INSTANT`, and avoids a leading zero, which would be escaped.

@@ -8,8 +8,6 @@ same order, so they differ between nodes and are not hashed. They have a fixed l
 equal.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 import weakref
@@ -18,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
 from itertools import chain, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from msgspec import msgpack
 
@@ -31,8 +29,6 @@ from .field import Step, TableBackedMapping
 from .keys import decode_text, encode_text
 from .table_dict import TableDict
 
-K = TypeVar("K", bound=str)
-V = TypeVar("V")
 _Merge = Callable[[bytes, bytes], bytes]
 
 POSITION_BYTES: Final = 6
@@ -131,7 +127,7 @@ def in_order(rows: Iterable[tuple[Any, ...] | None]) -> Iterator[tuple[Any, ...]
         yield from sorted(_decode_bucket(b"\xdd" + counts[number].to_bytes(4, "big") + buckets.pop(number)))
 
 
-class OrderedTable(TableBackedMapping[K, V]):
+class OrderedTable[K: str, V](TableBackedMapping[K, V]):
     """A field that replaces a `dict[str, V]`, and that older library formats store as one. Iterating over it sorts all
     its keys first. If the field is public, declare it as a `DictField`.
     """

@@ -1,7 +1,5 @@
 """Converts the arguments of a table's scan to a range of encoded keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -61,7 +59,7 @@ def _encoded_bound(declared: TableType, bound: Any) -> bytes:
 def _is_valid_bound(declared: TableType, bound: Any) -> bool:
     try:
         declared.key.encode_bound(bound)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

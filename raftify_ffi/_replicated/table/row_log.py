@@ -1,7 +1,5 @@
 """Records the rows that one command reads and writes, for `_checks/mistakes/changed_rows.py`."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from .byte_table import ByteTable

@@ -5,8 +5,6 @@ the first access from an application unpacks the table, and from then on every w
 uses only the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, ValuesView
 from types import MappingProxyType
 from typing import Any, NoReturn

@@ -1,9 +1,7 @@
 """`Table`: the field type for an application's large state."""
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, ValuesView
-from typing import Any, TypeVar
+from typing import Any
 
 from ..context import RUNNING
 from .byte_table import ByteTable
@@ -13,11 +11,8 @@ from .index_view import IndexView
 from .ranges import encoded_range
 from .row_log import RowUse
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class Table(TableBackedMapping[K, V]):
+class Table[K, V](TableBackedMapping[K, V]):
     """A mapping that is sorted by key, for a field of a `Replicated` class with many entries.
 
     It needs a fraction of the memory of a dict, and its snapshots hardly delay commands. Values are stored encoded.
@@ -206,14 +201,14 @@ class Table(TableBackedMapping[K, V]):
         return self._data.scan(start)
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     _mapping: Table[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
         return self._mapping.scan()
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __iter__(self) -> Iterator[V]:

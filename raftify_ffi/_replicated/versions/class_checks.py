@@ -4,8 +4,6 @@ The hash must stay the same across releases, and existing clusters must keep sta
 only warn, reject a new version, or use keys of a state's head that older releases ignore.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ..codec.annotations import Kind

@@ -3,8 +3,6 @@
 A type's text cannot serve for that. It is not Python, and it lacks aliases, validators and the arguments of generic classes.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

@@ -4,8 +4,6 @@ This information is derived from the log alone and stored in the state's head, s
 The engine tracks which version is active and which members support it (S22, versions).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

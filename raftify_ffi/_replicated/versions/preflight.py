@@ -4,8 +4,6 @@ A logged activation ends the option to roll back even if it fails, so callers ch
 class itself is never rejected for it, because its activation may be in an old log.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A cluster cannot roll back past its format. So a class always requests only what
 may improve it (`optional_format`) comes with a new cluster, or with the next version, as does any code that can rely on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any

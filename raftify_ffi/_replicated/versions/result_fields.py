@@ -3,8 +3,6 @@
 The names are stored in states and sent by clients, so their form must not change (docs/internals/objects-format.md).
 """
 
-from __future__ import annotations
-
 import functools
 import typing
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decodes the result of a call for a caller whose class is not that of the active version."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import typing

@@ -3,8 +3,6 @@
 A state's head has only the text of each type, so this compares texts. The names of classes come from the newer side.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 import re

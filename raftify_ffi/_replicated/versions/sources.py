@@ -1,7 +1,5 @@
 """Finds the syntax trees of loaded functions."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import linecache
@@ -52,7 +50,7 @@ def _parsed(text: str) -> Source | None:
             warnings.simplefilter("ignore")  # the import has shown them
             module = ast.parse(text)
             codes = [compile(module, "", "exec", dont_inherit=True)]
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return None
     trees: dict[tuple[str, int], Any] = {}
     annotations: dict[tuple[str, str], list[ast.expr]] = {}

@@ -12,8 +12,6 @@ with a statement that its caller saw fail.
   So the client's other writers cannot overtake its replay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy
@@ -326,7 +324,7 @@ class Attempt:
                 return
             except Refused as error:
                 return self._ended_on_leader(error)
-            except (RaftError, asyncio.TimeoutError):
+            except TimeoutError, RaftError:
                 self._activity.has_read |= header.is_reading
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
 
@@ -345,7 +343,7 @@ class Attempt:
         finally:
             await cancel_all(tasks)
         if reply.cancelled():
-            raise asyncio.TimeoutError
+            raise TimeoutError
         reply.result()
 
     def _ended_on_leader(self, error: Refused) -> None:

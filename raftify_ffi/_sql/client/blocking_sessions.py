@@ -4,15 +4,13 @@ All sessions of a process with the same addresses, certificates and read level s
 ends when its last session is closed or dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 import weakref
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._calls.caller import caller_of
 from ..._client.client import RaftServiceClient
@@ -23,8 +21,6 @@ from ..._model.reentrancy import refuse_inside_store
 from ..._util.threads import tell
 from .attempts import finish_cleanups
 from .sessions import Session, Settings
-
-T = TypeVar("T")
 
 
 class _SharedClient:
@@ -112,7 +108,7 @@ class BlockingSession:
         self._by_pid.pop(os.getpid(), None)
         self._threads = _CLIENTS[_key(self.settings)] = self._new_client()
 
-    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    def call[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Runs `work` with the session. If the caller is interrupted, the open transaction is aborted first."""
         refuse_inside_store("an SQL connection")
         running = self.in_this_process()
@@ -129,7 +125,7 @@ class BlockingSession:
                 running.thread.call(lambda _: running.session.abort(), must_finish=True)
             raise
 
-    async def call_async(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    async def call_async[T](self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Like `call`, for any event loop. A pooled connection may outlive the loop that opened it."""
         running = self.in_this_process()
 

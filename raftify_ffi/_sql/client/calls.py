@@ -7,8 +7,6 @@ Batching does not change the outcome of any command:
 - `BATCH_FLAG`, the first statement of a batch, fails if the schema would let one command observe another.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Coroutine, Sequence

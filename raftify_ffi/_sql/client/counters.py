@@ -4,8 +4,6 @@ Connections share the nodes' SQLite connections, so the client keeps these value
 leader returns them with each result and each error. Other statements get them as constants in their SQL.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Final

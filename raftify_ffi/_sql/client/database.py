@@ -1,9 +1,7 @@
 """`Database`: SQL on a cluster, from a node or a client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
@@ -20,7 +18,6 @@ from .scripts import located_statements, naming_lines
 from .transactions import BlockingSqlTransaction, SqlTransaction
 
 Level = Literal["linearizable", "stale"]
-T = TypeVar("T")
 
 #: A statement of a transaction: SQL, or SQL with its parameters.
 Statement = str | tuple[str, Parameters]
@@ -138,7 +135,7 @@ class BlockingDatabase:
     def __init__(self, client: BlockingClient) -> None:
         self._client, self._threads = client, threads_of(client)
 
-    def _run(self, what: str, work: Callable[[Database], Awaitable[T]]) -> T:
+    def _run[T](self, what: str, work: Callable[[Database], Awaitable[T]]) -> T:
         return self._threads.run(what, lambda client: work(Database(client)))
 
     def executemany(self, sql: str, rows: Iterable[Parameters], *, timeout: Timeout = DEFAULT) -> Rows:

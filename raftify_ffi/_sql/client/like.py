@@ -4,8 +4,6 @@
 `replace()` converts it.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

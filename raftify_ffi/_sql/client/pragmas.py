@@ -3,8 +3,6 @@
 An empty in-memory database runs each of them, so their syntax, values and results are those of `sqlite3`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from itertools import islice

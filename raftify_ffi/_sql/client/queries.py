@@ -4,8 +4,6 @@ Only the node that ran a query has its cursor. If a request for a batch reaches 
 client drops what it has received and repeats the query. Its caller has seen no row yet, so it cannot tell.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -4,8 +4,6 @@ A replay is a new transaction that holds the write lock from its first statement
 same as before, the application cannot tell it from the first run, so the transaction stays strictly serializable.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """A statement's result in the client. A small one is `Rows`, and one that came in batches is `SpooledRows`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

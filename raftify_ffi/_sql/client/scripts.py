@@ -1,7 +1,5 @@
 """Splits SQL scripts, such as schema files, into statements."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sqlite3

@@ -10,14 +10,12 @@ The DB-API module and the SQL shell pass every statement through a `Session`, in
   commit never reports success.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from ..._calls.caller import Caller
 from ..._errors import Closed, RaftError, Refused
@@ -49,8 +47,6 @@ from .pragmas import connection_pragma, run_pragma
 from .queries import QueryTransfer
 from .results import Result, in_memory
 from .transactions import SessionTransaction, abort, execute_in_batches
-
-T = TypeVar("T")
 
 #: Taking even a free lock needs a round trip to the leader.
 _MIN_LOCK_TIMEOUT_S: Final = 1.0
@@ -136,7 +132,7 @@ class Session:
                 return reported.total_changes
         return self.counters.total_changes
 
-    async def _exclusively(self, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def _exclusively[T](self, work: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Runs one call at a time."""
         await self._one_at_a_time.acquire()
         try:

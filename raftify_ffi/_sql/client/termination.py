@@ -1,7 +1,5 @@
 """Lets an operator end another client's transaction."""
 
-from __future__ import annotations
-
 import os
 
 from ..._calls.caller import Caller

@@ -8,8 +8,6 @@ other writers. After an idle transaction has lost the lock, only the next call s
 is unanswered, because that could be the commit, or a statement that is not in the journal yet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib
@@ -17,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import length_hint
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._calls.caller import Caller, Cluster, caller_of
 from ..._client.blocking import BlockingClient, threads_of
@@ -33,8 +31,6 @@ from .replay import Journal, digest_of_error, hash_batch, not_replayed
 from .results import Activity, Result, Spool, in_memory
 from .scripts import located_statements, naming_lines
 from .write_gate import WriteGate
-
-T = TypeVar("T")
 
 #: A character takes up to four bytes, so a batch stays below the default `max_proposal_size`.
 _MAX_BATCH_CHARS: Final = 2 << 20
@@ -265,7 +261,7 @@ class SqlTransaction:
                 raise not_replayed(loss, "it could not take the write lock and finish before the deadline")
             if error := not_replayed(loss, "its task was cancelled") if task.cancelled() else task.result():
                 raise plain_copy(error)  # the task holds the original, and this frame holds the task
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             self._end()
             await self._roll_back()
             raise
@@ -319,7 +315,7 @@ class BlockingSqlTransaction:
         self._tx = self._threads.run("begin()", create)
         self._run("begin()", SqlTransaction.__aenter__)  # a call of its own, so that a signal releases the lock
 
-    def _run(self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
+    def _run[T](self, what: str, work: Callable[[SqlTransaction], Awaitable[T]]) -> T:
         try:
             return self._threads.run(what, lambda _: work(self._tx))
         except RaftError:

@@ -11,8 +11,6 @@ client holds. The client therefore alternates between two kinds of writers, in a
 A client with `session=True` sends `BEGIN` through its session too, so it admits one locking writer at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

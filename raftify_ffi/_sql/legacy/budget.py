@@ -1,7 +1,5 @@
 """Measures and limits the memory and disk space that SQL uses, which `sqlite3` does not report."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import mmap
@@ -22,7 +20,6 @@ from msgspec import msgpack
 from ..._errors import Refused
 from ..._util.allocator import release_free_memory
 from ..node.limits import DEADLINE_PASSED, RunningSql, WriteLimits
-from .handles import handle_of, sqlite_library
 
 _SQLITE_LIMIT_LENGTH: Final = 0
 #: The memory of an encoded row besides its bytes.
@@ -31,11 +28,7 @@ _ROW_OVERHEAD_BYTES: Final = 112
 
 def limit_values(db: sqlite3.Connection, size: int) -> None:
     """Limits the size of a string, blob or row."""
-    if sys.version_info >= (3, 11):
-        db.setlimit(_SQLITE_LIMIT_LENGTH, size)
-    elif sys.implementation.name == "cpython":
-        with contextlib.suppress(OSError, AttributeError):  # Python 3.10 has no `setlimit`
-            sqlite_library().sqlite3_limit(handle_of(db), _SQLITE_LIMIT_LENGTH, size)
+    db.setlimit(_SQLITE_LIMIT_LENGTH, size)
 
 
 def _proc_number(path: str, position: int) -> int:

@@ -10,8 +10,6 @@ A reader also prevents the reset. So once the WAL exceeds `max_wal_bytes`, comma
 own readers and truncates it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import threading

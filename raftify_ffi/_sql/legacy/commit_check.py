@@ -5,8 +5,6 @@ that check. So the transaction also includes an empty database on which another 
 then does its checks, fails with "database is locked" before it commits anything, and leaves the transaction open.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 from typing import Final

@@ -5,8 +5,6 @@ transaction that began while no command was being applied, so it holds the state
 corruption before the log may be compacted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

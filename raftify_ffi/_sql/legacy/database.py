@@ -1,7 +1,5 @@
 """The database of a node whose log carries statements."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable
 from functools import partial

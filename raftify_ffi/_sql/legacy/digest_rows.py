@@ -5,8 +5,6 @@ tables are derived from that content, and are left out. Changing what is hashed 
 `node_store.py`.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence

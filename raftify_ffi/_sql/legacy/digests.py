@@ -5,8 +5,6 @@ entries. The first pins a read transaction at its index, and starts a thread tha
 continue. The last collects the hashes, and the leader appends it only once its own thread has finished.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

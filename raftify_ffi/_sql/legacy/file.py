@@ -8,8 +8,6 @@ Invariants:
 - If another process writes to it anyway, the node stops, and rebuilds the file at its next start.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3
@@ -286,7 +284,7 @@ class DatabaseFile:
     def _keep_write_lock(self) -> None:
         try:
             self.begin()
-        except (sqlite3.Error, WrongDirectory):
+        except sqlite3.Error, WrongDirectory:
             pass  # the next command reports the error
 
     @contextlib.contextmanager

@@ -4,8 +4,6 @@ Their results must never change, including the text of each refusal. Each comman
 thread. Nothing else uses this module's rules.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import suppress

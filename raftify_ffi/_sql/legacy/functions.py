@@ -8,13 +8,11 @@ SQLite rejects them in indexes and generated columns. That is intended, because 
 read the file with the built-in functions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache, partial
 from typing import Any, Final
 
@@ -49,7 +47,7 @@ _NODE_FUNCTIONS: Final = {
 #: The maximum size of a `randomblob` in library format 1.
 _FORMAT1_MAX_BLOB_BYTES: Final = 1 << 20
 
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @cache

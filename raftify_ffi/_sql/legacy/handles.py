@@ -1,7 +1,5 @@
 """Reaches the C functions of the SQLite that `sqlite3` uses, for settings that the module does not offer."""
 
-from __future__ import annotations
-
 import ctypes
 import sqlite3
 import sys

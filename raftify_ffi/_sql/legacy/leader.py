@@ -4,8 +4,6 @@ A write is logged only if it has succeeded and its `COMMIT` would succeed. Any e
 to the file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sqlite3

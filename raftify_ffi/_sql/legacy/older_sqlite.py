@@ -4,8 +4,6 @@ An entry's checksum covers what its statements returned, but not the values that
 formatted and rounded follows the SQLite of the store's active version, and is never guessed while the checksum matches.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import enum

@@ -5,8 +5,6 @@ on the loop if its bytecode has no step that can take long, and calls no Python 
 because `sqlite3` swallows exceptions in callbacks, even if a signal handler raised them.
 """
 
-from __future__ import annotations
-
 import operator
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """A connection for queries, with SQLite's built-in date and random functions."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

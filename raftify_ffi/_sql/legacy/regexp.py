@@ -1,7 +1,5 @@
 """SQL's `REGEXP` operator. Writes can call it, so its results and limits must never change."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, Final, NoReturn
 

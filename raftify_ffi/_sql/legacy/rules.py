@@ -4,8 +4,6 @@ statement and its triggers would access.
 Followers run each write again, so a write must not depend on anything but the database and its log entry.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from typing import Any, Final

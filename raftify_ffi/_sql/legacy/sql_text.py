@@ -1,7 +1,5 @@
 """Inspects and rewrites the text of statements for the statement engine."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice, pairwise
 from typing import Final

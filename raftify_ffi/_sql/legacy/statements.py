@@ -4,8 +4,6 @@ What a node has cached differs between nodes, so it must not affect `changes()` 
 write, only plain reads may depend on it. `EXPLAIN` of DML is not one, because it sets `changes()` to 0.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import zlib

@@ -4,8 +4,6 @@ SQLite writes a lot of data without syncing, and then syncs it all in one go. Th
 same disk until the data is written. To avoid this, the files are also synced while SQLite is writing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

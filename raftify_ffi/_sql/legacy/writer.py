@@ -11,8 +11,6 @@ Invariants:
 - A failure on the event loop is never a result. The work is rolled back, and repeated on a thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import time
@@ -20,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from itertools import product, starmap
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ..._apply.faults import LocalFault, is_node_fault
 from ..._errors import Refused, WrongDirectory
@@ -40,7 +38,6 @@ from .plans import LOOP_TIME_LIMIT_S, limit_time
 from .statements import Statements
 from .zeroed_changes import Position, guesses
 
-T = TypeVar("T")
 Command = tuple[bytes, Applied]
 Outcome = bytes | Exception
 #: Returns the outcome of the next command of a batch, or raises it.
@@ -121,12 +118,12 @@ class Writer:
     def _has_other_quirks(self) -> bool:
         return self._quirks != self._connected_quirks
 
-    def on_thread(self, work: Callable[[], T]) -> Awaitable[T]:
+    def on_thread[T](self, work: Callable[[], T]) -> Awaitable[T]:
         """Runs work that uses the connection on a thread."""
         self._is_small = False
         return self.workers.write(work)
 
-    def on_loop(self, commands: Sequence[list[list[Any]]], work: Callable[[Statements], T]) -> T | None:
+    def on_loop[T](self, commands: Sequence[list[list[Any]]], work: Callable[[Statements], T]) -> T | None:
         """Runs work for these commands immediately, if they are quick and succeed. Otherwise returns None."""
         statements = self._statements
         if statements is None or statements.changed_schema or self.is_dirty or not self._foreign_keys:

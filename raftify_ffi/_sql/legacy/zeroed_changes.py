@@ -4,8 +4,6 @@ That release ran `EXPLAIN` after the second run of each statement on a connectio
 a transaction. Both set `changes()` to 0. The entry does not say where, but its checksum confirms the right guess.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import chain, combinations, groupby, islice

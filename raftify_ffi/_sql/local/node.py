@@ -3,8 +3,6 @@
 After any failure, queries go over the network without waiting for the node, and prompt a probe in the background.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

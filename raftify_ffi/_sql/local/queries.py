@@ -7,8 +7,6 @@ signals, other greenlets and event loops keep working.
 A query that fails here, for whatever reason, is repeated over the network. So every error is a node's own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,13 +4,11 @@ All of them are closed before a fork, because a child must not inherit SQLite's 
 (`sqlite/src/storage/locks.rs`). The locks here are real ones under gevent too, and nothing switches greenlets under them.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from _thread import RLock
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import msgpack
 
@@ -19,8 +17,6 @@ from ..format import FileDescription
 from ..node.files import closing_on_error
 from ..node.pages.library import Stopped
 from ..node.pages.native import Reader, open_local_reader
-
-T = TypeVar("T")
 
 _MAX_IDLE_READERS: Final = 16
 
@@ -65,7 +61,7 @@ class ReaderPool:
         self._idle: list[LocalReader] = []
         self._is_closed = False
 
-    def run(self, work: Callable[[LocalReader], T]) -> T:
+    def run[T](self, work: Callable[[LocalReader], T]) -> T:
         """Runs `work` with a connection of its own."""
         reader, is_intact = self._take(), False
         try:
@@ -73,7 +69,7 @@ class ReaderPool:
                 result = work(reader)
             is_intact = True
             return result
-        except (Refused, Stopped):
+        except Refused, Stopped:
             is_intact = True
             raise
         finally:

@@ -5,8 +5,6 @@ of those places while they wait for the memory of open cursors, so the requests 
 arrive. Once a transfer has stalled, the node therefore sends most waiting queries back, and their clients retry them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,13 +1,11 @@
 """Helpers for the files and connections of both kinds of replication."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ..._util.cancel_scope import shielded
 from ..._util.threads import in_thread
@@ -17,12 +15,8 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=Closable)
-T = TypeVar("T")
-
-
 @contextlib.contextmanager
-def closing_on_error(resource: C) -> Iterator[C]:
+def closing_on_error[C: Closable](resource: C) -> Iterator[C]:
     try:
         yield resource
     except BaseException:
@@ -30,7 +24,7 @@ def closing_on_error(resource: C) -> Iterator[C]:
         raise
 
 
-async def finish_in_thread(work: Callable[[], T], discard: Callable[[T], None] = lambda _: None) -> T:
+async def finish_in_thread[T](work: Callable[[], T], discard: Callable[[T], None] = lambda _: None) -> T:
     """Runs work that uses the node's file on a thread.
 
     A cancelled caller waits for it and passes its result to `discard`, so that the next node finds the file unused.
@@ -44,7 +38,7 @@ async def finish_in_thread(work: Callable[[], T], discard: Callable[[T], None] =
         raise
 
 
-async def open_in_thread(open_resource: Callable[[], C]) -> C:
+async def open_in_thread[C: Closable](open_resource: Callable[[], C]) -> C:
     return await finish_in_thread(open_resource, lambda resource: resource.close())
 
 

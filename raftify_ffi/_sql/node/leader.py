@@ -3,14 +3,12 @@
 It supplies the lock's clock and timer. `pages/leader.py` and `legacy/leader.py` supply the SQL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,10 +25,8 @@ from .write_lock import Decision, LockUsage, WriteLock
 #: A batch takes no more writes after this long, so that the earlier ones are not delayed.
 BATCH_TIME_LIMIT_S: Final = 0.05
 
-T = TypeVar("T", bound=OpenTransaction)
 
-
-class Leader(ABC, Generic[T]):
+class Leader[T: OpenTransaction](ABC):
     """Gives verdicts on proposed commands."""
 
     def __init__(self, limits: WriteLimits, host: Host) -> None:

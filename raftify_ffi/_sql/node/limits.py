@@ -3,8 +3,6 @@
 The watchdog polls, because a progress handler would take the GIL for every few steps of a statement.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

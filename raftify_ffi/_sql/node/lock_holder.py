@@ -1,7 +1,5 @@
 """The transaction that holds the write lock."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Sequence

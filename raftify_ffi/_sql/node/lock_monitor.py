@@ -1,7 +1,5 @@
 """Lets operators see and end the transaction that holds the write lock."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

@@ -1,7 +1,5 @@
 """What a node needs from its database, whether the log carries statements or pages."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path

@@ -15,8 +15,6 @@ A query whose result is sent in batches keeps its connection in the same way, an
 gone, the client repeats the query.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -1,15 +1,9 @@
 """A bounded record of transactions or clients."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
-class Recent(OrderedDict[K, V]):
+class Recent[K, V](OrderedDict[K, V]):
     """A mapping whose `put` drops the oldest key once it is full."""
 
     def __init__(self, capacity: int) -> None:

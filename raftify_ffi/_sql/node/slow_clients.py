@@ -9,8 +9,6 @@ time for a result applies only after a large result, and the replay tests the li
 is quick this time, the client gets the ordinary timeouts again.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Shares a fixed number of threads among the callers of SQL queries (S46, queries under overload)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

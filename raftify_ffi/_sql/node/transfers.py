@@ -1,7 +1,5 @@
 """`Transfer`: a result that a node sends in batches, from a query or from a statement of the open transaction."""
 
-from __future__ import annotations
-
 import os
 from typing import Final, overload
 

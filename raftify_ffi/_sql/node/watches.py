@@ -1,7 +1,5 @@
 """Tracks which tables each watched query reads, so that a write reruns only the queries that it can affect."""
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from typing import Final

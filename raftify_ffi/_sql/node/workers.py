@@ -1,23 +1,19 @@
 """Threads for SQL. They are reused, because starting a thread costs more than most statements."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from ..._errors import Closed
 from ..._util.threads import resolve, start_daemon, tell
-
-T = TypeVar("T")
 
 #: A thread exits after this long without work.
 _IDLE_TIMEOUT_S: Final = 1.0
 
 
-class _Job(Generic[T]):
+class _Job[T]:
     """Work for a thread. The event loop first blocks for it, and then awaits `future`."""
 
     future: asyncio.Future[None] | None = None
@@ -41,7 +37,7 @@ class Workers:
         #: Held while a thread uses the write connection, or writes to the file.
         self.writing = threading.Lock()
 
-    async def run(self, work: Callable[[], T], *, writes: bool = False, block_s: float = 0.0) -> T:
+    async def run[T](self, work: Callable[[], T], *, writes: bool = False, block_s: float = 0.0) -> T:
         """Runs `work()` on a thread. If the caller is cancelled, it still runs to completion.
 
         The event loop blocks for up to `block_s`, because waking it costs more than a quick statement does.
@@ -64,7 +60,7 @@ class Workers:
         finally:
             del job  # the traceback holds this frame
 
-    def write(self, work: Callable[[], T]) -> Awaitable[T]:
+    def write[T](self, work: Callable[[], T]) -> Awaitable[T]:
         """Like `run`, but holds `writing`. It raises `Closed` after `close`."""
         return self.run(work, writes=True)
 

@@ -15,12 +15,10 @@
 - A transaction begins only in a batch that logs nothing, because applying an entry ends it.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Sequence
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..errors import Rollback
@@ -45,8 +43,6 @@ _MAX_GAP_S: Final = 0.125
 
 _MAX_ENDED_TRANSACTIONS: Final = 1024
 _MAX_WAITERS: Final = _MAX_ENDED_TRANSACTIONS // 2
-
-T = TypeVar("T", bound=OpenTransaction)
 
 
 class Decision(enum.Enum):
@@ -81,7 +77,7 @@ class LockUsage(NamedTuple):
     blocked_seconds: float = 0.0
 
 
-class WriteLock(Generic[T]):
+class WriteLock[T: OpenTransaction]:
     """Decides which commands may run. A request of None stands for a plain write.
 
     For each batch, call `start_batch`, then `decide` and `record` for each command, and then

@@ -1,7 +1,5 @@
 """A scheduler's part in the election of the one that runs jobs."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ APScheduler skips a run that is more than `misfire_grace_time` late, and the def
 takeover. So for a job with that default, a run is skipped only if no scheduler was running when it fell due.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from typing import Any, Final

@@ -12,15 +12,13 @@ An exception from `update_job`, `remove_job` or `get_next_run_time` would end th
 fails is kept, and retried by `get_due_jobs`, whose errors the scheduler handles.
 """
 
-from __future__ import annotations
-
 import pickle
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
@@ -49,7 +47,7 @@ Stored = dict[str, Any]
 def _due_key(job: Job) -> str | None:
     if job.next_run_time is None:
         return None
-    return f"{_DUE}{job.next_run_time.astimezone(timezone.utc).isoformat(timespec='microseconds')}/{job.id}"
+    return f"{_DUE}{job.next_run_time.astimezone(UTC).isoformat(timespec='microseconds')}/{job.id}"
 
 
 def _due_time(key: str) -> datetime:
@@ -264,7 +262,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
                 if self._scheduler is None:
                     raise
                 self._logger.warning("Cannot read the next run time, and will retry: %s", error)
-        return datetime.now(timezone.utc) + timedelta(seconds=RETRY_DELAY_S)
+        return datetime.now(UTC) + timedelta(seconds=RETRY_DELAY_S)
 
     def _schedule(self) -> Iterator[tuple[datetime, str, str, int]]:
         """Yields the next run time, id, `due/` key and version of each job, earliest first."""
@@ -293,7 +291,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
 
     @connection_errors()
     def add_job(self, job: Job) -> None:
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
 
         def add(jobs: kit.BlockingTransaction[Any]) -> None:
             if jobs.get(_JOB + job.id) is not None:
@@ -310,7 +308,7 @@ class RaftifyJobStore(BaseJobStore):  # type: ignore[misc]
         # The leader may have run the job since it was looked up. Writing the old time back would repeat that run.
         is_replacement = self._looked_up[0] is not job
         keeps_time = not is_replacement and self._looked_up[1] == _due_key(job)
-        now, next_run_time = datetime.now(timezone.utc), job.next_run_time
+        now, next_run_time = datetime.now(UTC), job.next_run_time
 
         def update(jobs: kit.BlockingTransaction[Any]) -> None:
             if (stored := jobs.get(_JOB + job.id)) is None:

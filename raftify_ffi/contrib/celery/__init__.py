@@ -9,8 +9,6 @@ app.conf.beat_scheduler = "raftify"
 Importing this package also registers the `raftify://` scheme with kombu, which has no entry points for transports.
 """
 
-from __future__ import annotations
-
 from ..._util.frameworks import requiring
 
 with requiring("celery"):

@@ -1,7 +1,5 @@
 """The result backend. Results are keys of a dict, and callers wait for them with watches."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -9,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from celery import states
 from celery.backends.base import KeyValueStoreBackend
@@ -29,7 +27,6 @@ from .._outages import reject_credentials
 from ._chords import Chord
 from ._session import BackgroundCall, Session, check_setup, is_outage, session_for, through_outages
 
-T = TypeVar("T")
 Meta = dict[str, Any]
 Callback = Callable[..., object]
 
@@ -92,13 +89,13 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     # ---- calls and outages -------------------------------------------------------------------------------------------
 
-    def _read(self, call: Callable[[], T]) -> T:
+    def _read[T](self, call: Callable[[], T]) -> T:
         try:
             return call()
         except RaftError as error:
             raise BackendGetMetaError(f"cannot read from the result backend {self.url}: {error}") from error
 
-    def _write(self, call: Callable[[], T]) -> T:
+    def _write[T](self, call: Callable[[], T]) -> T:
         """Makes an idempotent call, and retries it during an outage according to `retry_policy`."""
 
         def attempt() -> T:
@@ -255,7 +252,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def _follow(
         self, keys: list[str], final: frozenset[str], deadline: float, interval: float, on_interval: Callback | None
-    ) -> Generator[tuple[str, Meta], None, None]:
+    ) -> Generator[tuple[str, Meta]]:
         """Yields the states of these keys as they change, until each has a final one."""
         changes: deque[tuple[str, AsyncIterator[Any], Any]] = deque()
         changed = asyncio.Event()
@@ -310,7 +307,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         ttl = ttl and max(ttl, _MIN_CHORD_TTL_S)
         return Chord(self._session.shared.with_headroom(), bytes_to_str(self.get_key_for_chord(group_id)), ttl)
 
-    def _write_chord(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+    def _write_chord[T](self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
         return self._write(lambda: self._session.run(call(*args)))
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:

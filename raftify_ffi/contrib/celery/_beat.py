@@ -1,7 +1,5 @@
 """The beat scheduler for `beat_schedule`. The last run of each entry is a key of a dict."""
 
-from __future__ import annotations
-
 import sys
 from datetime import datetime
 from importlib.util import find_spec

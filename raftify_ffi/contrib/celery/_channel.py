@@ -8,8 +8,6 @@ Invariants:
 - A forked child never touches the jobs of its parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque

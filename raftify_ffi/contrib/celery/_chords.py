@@ -6,8 +6,6 @@ Every step is idempotent, because a header task may be redelivered after its wor
 - The last task claims the chord with a compare-and-swap. Only a redelivery of that task can claim it again.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final, NamedTuple
 

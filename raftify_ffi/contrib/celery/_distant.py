@@ -4,10 +4,8 @@ Workers keep revoked ids only in memory, and the worker that gets such a task ma
 cluster keeps those ids too, for as long as any task waits.
 """
 
-from __future__ import annotations
-
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from kombu import serialization
@@ -34,8 +32,8 @@ def delivery_date(headers: dict[str, Any]) -> datetime | None:
     """Returns until when a task should wait in the cluster, or None if a worker can have it now."""
     try:
         date = datetime.fromisoformat(headers["eta"]) - _LEAD if headers.get("eta") and "task" in headers else None
-        return date if date is not None and date > datetime.now(timezone.utc) else None
-    except (OverflowError, TypeError, ValueError):  # an ETA that is invalid or has no time zone is left to the worker
+        return date if date is not None and date > datetime.now(UTC) else None
+    except OverflowError, TypeError, ValueError:  # an ETA that is invalid or has no time zone is left to the worker
         return None
 
 
@@ -43,7 +41,7 @@ def task_headers(job: kit.Job[Any]) -> dict[str, Any] | None:
     """Returns the headers of the task in a job, or None if it holds anything else."""
     try:
         headers = loads(job.value)["headers"]
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return None
     return headers if isinstance(headers, dict) and "task" in headers else None
 
@@ -52,7 +50,7 @@ def control_command(message: dict[str, Any]) -> dict[str, Any]:
     """Returns the body of an outgoing control message, or nothing if it has another form."""
     try:
         body = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
-    except (DecodeError, SerializerNotInstalled):
+    except DecodeError, SerializerNotInstalled:
         return {}
     return body if isinstance(body, dict) else {}
 

@@ -6,8 +6,6 @@ pool runs. The thread or process that is about to run the task deletes its job, 
 cluster accepts that once, so the task starts at most once, wherever the job has been delivered or returned meanwhile.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Queues with `x-expires`, such as the reply queues of `inspect`. They are deleted once no client uses them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

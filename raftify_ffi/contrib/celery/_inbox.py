@@ -1,7 +1,5 @@
 """Passes events from the session's thread to a thread that waits for them, or to Celery's event loop."""
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -41,7 +39,7 @@ class Inbox:
         reader.settimeout(timeout)
         try:
             reader.recv(4096)
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return False
         return True
 

@@ -3,8 +3,6 @@
 Queues are kit queues, fanout exchanges are kit channels, and bindings are keys of a dict.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -13,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
@@ -39,8 +37,6 @@ from ._session import (
 if TYPE_CHECKING:
     from ._transport import Transport
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Payload = dict[str, Any]
 
 logger = package_logger("raftify.celery")
@@ -84,7 +80,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
     def _blocking(self) -> kit.BlockingShared:
         return self._transport.blocking
 
-    def _run(self, call: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, call: Coroutine[Any, Any, T]) -> T:
         return call_kit(self._session.run, call)
 
     def _settle(self, call: Coroutine[Any, Any, None]) -> BackgroundCall:
@@ -263,7 +259,7 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
             logger.log(logging.WARNING if is_news else logging.DEBUG, "events are not being sent: %s", error)
 
 
-def call_kit(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def call_kit[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Returns the result of a blocking call to the kit, and raises an outage as kombu's connection error."""
     try:
         return call(*args, **kwargs)

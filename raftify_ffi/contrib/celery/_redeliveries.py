@@ -4,8 +4,6 @@ A worker that dies takes all its tasks with it, and they are redelivered togethe
 letter, a task on its last delivery never shares a worker with another redelivered task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial

@@ -5,8 +5,6 @@ must wait for queues and channels, send acknowledgements and renew leases all at
 runs on an event loop in a background thread. Each connects when it is first used.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging
@@ -15,7 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from celery.exceptions import ImproperlyConfigured
 from kombu.utils.compat import detect_environment
@@ -29,8 +27,6 @@ from ..._util.monkey_patching import handle_in_greenlet
 from ..._util.threads import tell
 from ...kit._common.upgrade import OLDER_RELEASE
 from .._outages import is_unavailable
-
-T = TypeVar("T")
 
 logging.getLogger("raftify.celery").addFilter(handle_in_greenlet)
 
@@ -50,7 +46,7 @@ def is_outage(error: BaseException | None) -> bool:
     return is_unavailable(error) or (isinstance(error, Refused) and error.code in _OUTAGE_CODES)
 
 
-async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
+async def through_outages[T](call: Callable[[], Awaitable[T]]) -> T:
     """Retries an idempotent call until the cluster answers it."""
     while True:
         try:
@@ -61,7 +57,7 @@ async def through_outages(call: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(RETRY_DELAY_S)
 
 
-async def if_supported(call: Awaitable[T]) -> T | None:
+async def if_supported[T](call: Awaitable[T]) -> T | None:
     """Returns the result of a call, or None if the cluster has yet to be upgraded for it."""
     with suppress_refusal(OLDER_RELEASE):
         return await call
@@ -159,7 +155,7 @@ class Session:
         tell(loop, begin)
         return submitted
 
-    def run(self, call: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, call: Coroutine[Any, Any, T]) -> T:
         """Returns the result of a call. If the caller is interrupted, the call is cancelled."""
         # The callback keeps asyncio from logging an error that follows the cancellation.
         submitted = self._submit(call, lambda task: task.cancelled() or task.exception())

@@ -7,9 +7,7 @@ A stored time comes from the clock of the host that wrote it, which may be wrong
 it sees for the first time has happened since it last looked. If the stored time says otherwise, it uses its own clock.
 """
 
-from __future__ import annotations
-
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from celery import beat, schedules
@@ -156,7 +154,7 @@ class SharedScheduler(beat.Scheduler):  # type: ignore[misc]
 
 def _utc(time: datetime) -> datetime:
     """Times in other zones cannot be subtracted across a change to or from daylight saving time."""
-    return maybe_make_aware(time).astimezone(timezone.utc)  # type: ignore[no-any-return]
+    return maybe_make_aware(time).astimezone(UTC)  # type: ignore[no-any-return]
 
 
 def _is_interval(schedule: object) -> bool:

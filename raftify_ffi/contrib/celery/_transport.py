@@ -1,12 +1,10 @@
 """The kombu transport. It delivers messages from `drain_events`, or from Celery's event loop."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable
 from importlib import metadata
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
 from celery import current_task
@@ -21,8 +19,6 @@ from ._expiry import ExpiringQueue, Lifetime
 from ._inbox import Inbox
 from ._publisher import call_kit
 from ._session import BINDINGS, BackgroundCall, check_setup, session_for
-
-T = TypeVar("T")
 
 #: The longest lease with which the kit passes a job to an idle worker in one step.
 _DEFAULT_LEASE_S: Final = 20.0
@@ -208,7 +204,7 @@ def _count(settings: dict[str, Any], name: str, default: int) -> int | None:
     return value
 
 
-def _choice(settings: dict[str, Any], name: str, choices: dict[str, T]) -> T:
+def _choice[T](settings: dict[str, Any], name: str, choices: dict[str, T]) -> T:
     """Returns the meaning of a transport option. The first choice is the default."""
     value = settings.get(name, next(iter(choices)))
     if not isinstance(value, str) or value not in choices:

@@ -8,9 +8,7 @@ The compare-and-swap is a conditional UPDATE of the task's row. So there is no s
 disagree with Django's admin.
 """
 
-from __future__ import annotations
-
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 try:
@@ -51,7 +49,7 @@ class DatabaseScheduler(SharedScheduler, schedulers.DatabaseScheduler):  # type:
         return entry.model.pk
 
     def _now(self, entry: Any) -> datetime:
-        now = datetime.now(timezone.utc)
+        now = datetime.now(UTC)
         return now if getattr(settings, "DJANGO_CELERY_BEAT_TZ_AWARE", True) else now.replace(tzinfo=None)
 
     def _set_last_run(self, entry: Any, at: datetime, number: int) -> None:

@@ -1,7 +1,5 @@
 """The cache backend. It keeps all keys in one dict, except that an alias with `MAX_SIZE` has another for its values."""
 
-from __future__ import annotations
-
 import functools
 import math
 import pickle

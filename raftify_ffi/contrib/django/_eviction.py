@@ -1,7 +1,5 @@
 """The option `MAX_SIZE`, which lets the cluster evict the keys of a cache alias."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping
@@ -39,7 +37,7 @@ def _are_sessions_only_cached() -> bool:
     """Returns whether the session engine is Django's `cache` engine or a subclass of it, such as ours."""
     try:
         return issubclass(import_string(f"{settings.SESSION_ENGINE}.SessionStore"), cache_sessions.SessionStore)
-    except (ImportError, AppRegistryNotReady):  # the site is still being imported, and is checked again afterwards
+    except ImportError, AppRegistryNotReady:  # the site is still being imported, and is checked again afterwards
         return False
 
 

@@ -1,7 +1,5 @@
 """The result of `cache.lock`. It has the interface of redis-py's `Lock`, and is likewise a key that holds a token."""
 
-from __future__ import annotations
-
 import math
 import pickle
 import secrets
@@ -93,7 +91,7 @@ class Lock:
         """Frees the lock after Ctrl-C, a `gevent.Timeout` or a kill. Without a `timeout`, it would stay forever."""
         try:
             yield
-        except (RaftError, LockError):
+        except RaftError, LockError:
             raise
         except BaseException:
             cleanup = threading.Thread(target=self._release_quietly, args=[token], name="raftify-unlock", daemon=True)

@@ -1,7 +1,5 @@
 """Redis's glob-style key patterns, for `delete_pattern`."""
 
-from __future__ import annotations
-
 import re
 from itertools import takewhile
 from typing import Final

@@ -8,8 +8,6 @@ The node has a throwaway secret, which its clients read from a file in that dire
 credentials of the real cluster, which may be in the environment.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pkgutil

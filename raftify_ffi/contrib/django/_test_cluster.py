@@ -1,7 +1,5 @@
 """Keeps tests away from the cluster of the site's caches. They use a temporary node instead."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import hashlib

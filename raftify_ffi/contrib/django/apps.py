@@ -1,7 +1,5 @@
 """Checks the cache settings at startup. Django itself creates a cache only when a request first uses it."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 from django.conf import settings
 from django.core.cache import caches

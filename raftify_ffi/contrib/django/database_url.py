@@ -3,8 +3,6 @@
 import raftify_ffi.contrib.django.database_url  # noqa: F401
 """
 
-from __future__ import annotations
-
 import functools
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@
 - It checks that a session exists and saves it in two steps, so a concurrent request can undo a logout.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from typing import Any
 

@@ -1,10 +1,8 @@
 """The async and blocking handles for publish and subscribe."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import Any
 
 from ..._calls.batcher import ByName
 from ..._client.blocking_watch import BlockingWatch
@@ -14,12 +12,10 @@ from .._common.errors import MessagesMissed
 from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
 from .._common.tracker import StateTracker
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.upgrade import suppress_older_release
 from .._common.values import text_of
 from .state import Channels, Delivery, check_size
-
-T = TypeVar("T")
 
 
 class Publisher:
@@ -33,7 +29,7 @@ class Publisher:
         check_size(name, data, committed=False)
         await self._batches.of(limit).ask((name, data), len(name) + len(data))
 
-    async def query(self, limit: Timeout, query: Callable[[], Awaitable[T]]) -> T:
+    async def query[T](self, limit: Timeout, query: Callable[[], Awaitable[T]]) -> T:
         """Runs a query of the part. After an upgrade, the state has the part only from the next command on."""
         with suppress_older_release():
             return await query()
@@ -45,7 +41,7 @@ class Publisher:
         return [None] * len(messages)
 
 
-class Channel(Generic[V]):
+class Channel[V = Any]:
     """A channel for publish and subscribe. Every subscriber receives every later message once, in the same order, or
     is told that it has missed some.
 
@@ -81,7 +77,7 @@ class Channel(Generic[V]):
         return await self._part.call(Channels.delete_messages, self.name)
 
 
-class Subscription(AsyncIterator[V]):
+class Subscription[V = Any](AsyncIterator[V]):
     """Yields the messages of a channel. It waits while there is no leader, and needs no closing.
 
     You can keep using it after a cancellation or an exception. After `MessagesMissed`, it continues with the oldest
@@ -120,7 +116,7 @@ class Subscription(AsyncIterator[V]):
         return channel._codec.decode(f"a message of the channel {channel.name!r}", self._received.popleft())
 
 
-class BlockingChannel(BlockingHandle[Channel[V]]):
+class BlockingChannel[V = Any](BlockingHandle[Channel[V]]):
     """A channel for publish and subscribe, like `Channel`."""
 
     def subscribe(self) -> BlockingWatch[V]:

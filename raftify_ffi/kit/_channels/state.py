@@ -11,8 +11,6 @@ Invariants:
   only one whose changes are watched and reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final

@@ -9,8 +9,6 @@ answer, the breaker opens in two cases, and neither occurs in an ordinary failov
 The answer to the probe closes the breaker. The connections of a process share an outage if they have the same addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket
@@ -18,7 +16,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._calls.caller import Caller
 from ..._errors import ConnectionFailed, NoLeader, RaftError, RaftTimeout
@@ -28,8 +26,6 @@ from ..._util.cancel_scope import CancelScope, within_seconds
 from ..._util.monkey_patching import original
 from ..._util.threads import in_thread, tell
 from .retry import is_transient
-
-T = TypeVar("T")
 
 #: How long a call waits before the probe starts, and how long the probe waits before the ports are first checked.
 _SLOW_CALL_S: Final = 0.015
@@ -72,7 +68,7 @@ class CircuitBreaker:
         self._silent_since = math.inf
         self._tasks: set[asyncio.Task[Any]] = set()
 
-    async def call(self, send: Callable[[], Awaitable[T]], limit: float | None, *, is_query: bool) -> T:
+    async def call[T](self, send: Callable[[], Awaitable[T]], limit: float | None, *, is_query: bool) -> T:
         """Returns the result of `send`, whose deadline is `limit` seconds. A call without one waits for any outage."""
         if limit is None:
             return await send()
@@ -176,5 +172,5 @@ async def _all_refuse(addrs: tuple[str, ...]) -> bool:
 
     try:
         return await within_seconds(_PAUSE_S, check())
-    except (OSError, UnicodeError, RuntimeError, asyncio.TimeoutError):  # an exiting process cannot resolve names
+    except TimeoutError, OSError, UnicodeError, RuntimeError:  # an exiting process cannot resolve names
         return False

@@ -1,15 +1,11 @@
 """`kit_part`: what every part of the kit declares to the layers below it."""
 
-from __future__ import annotations
-
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._capacity.ledger import Account
 from ..._replicated.api.classes import Command, Replicated
 from ..._replicated.api.parts import Timed, declared_fields_only
 from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
-
-T = TypeVar("T", bound=type[Any])
 
 #: By what factor a command can exceed the engine's estimate of its growth. An item of a few bytes can store several copies
 #: of a name, which has up to 4 KiB.
@@ -35,7 +31,7 @@ def is_evictable(part: Replicated) -> bool:
     return part.raft._format >= BOOKKEEPING_EVICTION_FORMAT
 
 
-def kit_part(cls: T) -> T:
+def kit_part[T: type[Any]](cls: T) -> T:
     """Makes a part reject undeclared fields. Raises `TypeError` unless each of its commands declares its cost."""
     for name, method in vars(cls).items():
         if isinstance(method, Command) and method.cost is None and method.home is not Timed:

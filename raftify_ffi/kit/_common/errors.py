@@ -1,7 +1,5 @@
 """The kit's exceptions for locks, queues and typed values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._errors import NoLeader, RaftError, RaftTimeout

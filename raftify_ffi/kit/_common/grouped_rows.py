@@ -4,8 +4,6 @@
 kit itself does not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any

@@ -5,21 +5,17 @@ rest wait in the client. So a renewal that is slow is also sent outside the sess
 harm if both copies are applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._errors import RaftError, with_unknown_outcome
-
-T = TypeVar("T")
 
 #: The copy is sent after this fraction of the call's deadline.
 _COPY_DELAY_FRACTION: Final = 1 / 4
 
 
-async def send_heartbeat(
+async def send_heartbeat[T](
     send: Callable[..., Coroutine[Any, Any, T]], limit: float, overtaken: list[asyncio.Task[Any]] | None = None
 ) -> T:
     """Returns the result of `send()`, or that of its copy if that succeeds first. The original is then appended to
@@ -48,7 +44,7 @@ async def send_heartbeat(
             copy.cancel()
 
 
-async def _outcome_of_both(original: asyncio.Task[T], copy: asyncio.Task[T], deadline: float) -> T:
+async def _outcome_of_both[T](original: asyncio.Task[T], copy: asyncio.Task[T], deadline: float) -> T:
     """Returns the original's outcome. If that is a rejection, the copy can still succeed or leave it unknown."""
     try:
         return await original
@@ -64,7 +60,7 @@ async def _outcome_of_both(original: asyncio.Task[T], copy: asyncio.Task[T], dea
         raise with_unknown_outcome(error, f"{error}; a copy of the renewal may still be applied") from None
 
 
-def _start(call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def _start[T](call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Starts a call whose failure may go unread."""
     task = asyncio.create_task(call)
     task.add_done_callback(lambda _: task.cancelled() or task.exception())

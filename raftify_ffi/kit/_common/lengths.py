@@ -1,8 +1,6 @@
 """The length limits for new names and keys. Commands check them from library format 2 on, and only for names and keys
 that the state does not have yet."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ... import Refused, Replicated

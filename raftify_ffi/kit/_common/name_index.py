@@ -1,7 +1,5 @@
 """`NameIndex`: the index behind the paged listings of parts that keep their entries in plain dicts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

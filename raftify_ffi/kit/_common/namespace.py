@@ -1,11 +1,5 @@
 """The namespace that the prefix of a cluster URL gives to the kit's names."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
-T = TypeVar("T")
-
 
 class Namespace:
     """Maps between an application's names and the cluster's. With the prefix `shop`, `mail` is stored as `shop:mail`."""
@@ -16,7 +10,7 @@ class Namespace:
         #: The start of every stored name in this namespace.
         self.start = f"{prefix}:" if prefix else ""
 
-    def stored(self, name: T) -> T:
+    def stored[T](self, name: T) -> T:
         """Returns the name under which the cluster stores `name`. A value that is not a string is returned unchanged,
         for the handle to reject."""
         return self.start + name if self.start and isinstance(name, str) else name  # type: ignore[return-value]

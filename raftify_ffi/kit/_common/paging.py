@@ -1,19 +1,15 @@
 """The limits of a page, for the queries that list a collection."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from itertools import islice
-from typing import Annotated, AnyStr, Final, TypeVar
+from typing import Annotated, AnyStr, Final
 
 from msgspec import Meta
 
 from ..._errors import InvalidArgument
 from ..._replicated.api.parts import reserve_result
 from .values import count_of
-
-V = TypeVar("V")
 
 MAX_PAGE_ITEMS: Final = 100_000
 _MAX_LENGTH: Final = 1 << 21
@@ -36,7 +32,7 @@ def wanted(limit: int | None) -> int:
     return limit or sys.maxsize
 
 
-def page_of(items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:
+def page_of[V](items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:
     """Returns the first items, up to a total length of their keys. Only the page after the last one is empty."""
     page, length, is_short = dict[AnyStr, V](), 0, True
     for key, value in islice(items, limit):

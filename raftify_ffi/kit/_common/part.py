@@ -1,12 +1,10 @@
 """`PartProxy`: the calls of the kit's handles to one part of the cluster's state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..._calls.caller import Caller
 from ..._calls.calls import Path
@@ -16,12 +14,10 @@ from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.api.classes import Method, P, Query
+from ..._replicated.api.classes import Method, Query
 from .breaker import CircuitBreaker
 from .heartbeats import send_heartbeat
 from .upgrade import check_release
-
-T = TypeVar("T")
 
 
 class PartProxy:
@@ -66,7 +62,7 @@ class PartProxy:
             else:
                 ended.set_result(None)
 
-    async def call(self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def call[**P, T](self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             if self._breaker is None and not method.is_heartbeat:
                 return await self.caller.call(method, args, kwargs, self._limit, self._path, True, self._headroom)
@@ -82,7 +78,7 @@ class PartProxy:
             check_release(method, refusal)
             raise
 
-    async def repeater(self, method: Method[Any, Any, T], /, *args: Any) -> Repeater[T]:
+    async def repeater[T](self, method: Method[Any, Any, T], /, *args: Any) -> Repeater[T]:
         """Returns a way to repeat a command without the GIL. It calls the command once, with harmless `args`."""
         if not isinstance(self.caller, RemoteCaller):
             raise InvalidArgument(
@@ -91,10 +87,10 @@ class PartProxy:
             )
         return await self.caller.repeater(method, args, self._limit, self._path)
 
-    def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
+    def watch[**P, T](self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
         return self.caller.watch(self.question(method, *args, **kwargs))
 
-    def question(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Question[T]:
+    def question[**P, T](self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Question[T]:
         return _PartQuestion(method, args, kwargs, self._path)
 
 
@@ -104,7 +100,7 @@ class _PartQuestion(OfPart):
         return super().asks_again(error)
 
 
-class Values(AsyncIterator[T], Generic[T]):
+class Values[T](AsyncIterator[T]):
     """Decodes the results of a `Watch` into user values. Iteration can continue after an exception."""
 
     def __init__(self, watch: AsyncIterator[Any], read: Callable[[Any], T]) -> None:

@@ -5,16 +5,12 @@ application waits for pending releases, so that other clients need not wait for 
 leader was lost at that moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._model.background import spawn
-
-T = TypeVar("T")
 
 #: How many seconds the end of a block waits for its release.
 RELEASE_WAIT_S: Final = 1.0
@@ -28,7 +24,7 @@ class Releases:
     def __init__(self) -> None:
         self._under_way: set[asyncio.Future[Any]] = set()
 
-    def begin(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def begin[T](self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Starts a release in the background."""
         return spawn("a release", release, self._under_way)
 

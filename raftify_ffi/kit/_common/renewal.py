@@ -7,8 +7,6 @@ Both renewals and expiry run on a timer, and neither waits for a call in flight.
 delays neither the next renewal nor the notice that the lease is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,11 +1,9 @@
 """Retries with backoff, for calls that must outlast an outage."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from ..._errors import (
     LeadershipLost,
@@ -21,8 +19,6 @@ from ..._ffi.logs import raft_log
 from ..._model.background import CLOSED
 from ..._util.backoff import Backoff, jittered
 
-T = TypeVar("T")
-
 _TRANSIENT: Final = (LeadershipLost, NotLeader, Overloaded, RaftTimeout, ResultLost, SessionExpired)
 MAX_BACKOFF_S: Final = 1.0
 _BACKOFF: Final = Backoff(first=0.05, longest=MAX_BACKOFF_S)
@@ -33,7 +29,7 @@ def is_transient(error: BaseException) -> bool:
     return isinstance(error, _TRANSIENT) and not isinstance(error, QuotaExceeded)
 
 
-async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
+async def with_retries[T](call: Callable[[], Awaitable[T]]) -> T:
     """Retries a call until the cluster answers it. The call must be idempotent."""
     retries = 0
     while True:
@@ -47,7 +43,7 @@ async def with_retries(call: Callable[[], Awaitable[T]]) -> T:
         retries += 1
 
 
-async def until_closed(what: str, call: Callable[[], Awaitable[T]]) -> T:
+async def until_closed[T](what: str, call: Callable[[], Awaitable[T]]) -> T:
     """Retries a call after any failure, unless the client or node is closed. It is for background work, which has no
     caller that could handle an error. Each kind of failure is logged once."""
     logged: set[type[RaftError]] = set()

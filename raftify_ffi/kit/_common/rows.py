@@ -1,20 +1,14 @@
 """`Rows`: many dicts of any size in a single field, for parts with a large state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Annotated, ClassVar, Generic, TypeVar
+from typing import Annotated, ClassVar
 
 from ... import Replicated
 from ..._capacity.ledger import Sizes
 from ..._replicated.api.parts import Derived
 
-N = TypeVar("N")
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class Rows(Replicated, Generic[N, K, V]):
+class Rows[N, K, V](Replicated):
     """Named rows of ordered items. Each item has a key and an immutable value.
 
     The items of all rows are stored in one dict, as doubly linked lists. A snapshot copies such a dict by reference,
@@ -100,7 +94,7 @@ class Rows(Replicated, Generic[N, K, V]):
         return value
 
 
-class CountedRows(Rows[str, K, V]):
+class CountedRows[K, V](Rows[str, K, V]):
     """Rows that count their own size, by the name of the row. No value is None."""
 
     sizes: Annotated[Sizes, Derived(Sizes)]

@@ -4,14 +4,12 @@ They wrap the async handles of `Shared`, which run on the blocking client's even
 `Shared`, so a forked child inherits none of its parent's leases.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from ..._calls.caller import Cluster
@@ -21,23 +19,19 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from ..._util.process_hooks import at_exit
 
-T = TypeVar("T")
-H = TypeVar("H")
-S = TypeVar("S", bound="EntryPoint")
-
 
 class EntryPoint(Protocol):
     """The methods of `Shared` that a runner uses."""
 
-    def within(self: S, timeout: Duration | None) -> S: ...
+    def within[S: EntryPoint](self: S, timeout: Duration | None) -> S: ...
 
-    def with_headroom(self: S, share: float) -> S: ...
+    def with_headroom[S: EntryPoint](self: S, share: float) -> S: ...
 
     async def close(self) -> None: ...
 
 
 @dataclass(frozen=True, eq=False)
-class Runner(Generic[S]):
+class Runner[S: EntryPoint]:
     """Runs the operations of blocking handles on the client's event loop."""
 
     threads: ClientThreads
@@ -54,7 +48,7 @@ class Runner(Generic[S]):
     def __post_init__(self) -> None:
         _runners.add(self)
 
-    def run(self, what: str, work: Callable[[S], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def run[T](self, what: str, work: Callable[[S], Awaitable[T]], *, must_finish: bool = False) -> T:
         """Runs `work` like `LoopThread.call`. `what` names the call in error messages."""
 
         def there(client: Cluster) -> Awaitable[T]:
@@ -124,7 +118,7 @@ def refuse_async(what: str, function: Callable[..., Any]) -> None:
         )
 
 
-def plain(what: str, result: T) -> T:
+def plain[T](what: str, result: T) -> T:
     """Returns the result of a user's function. Raises `InvalidArgument` if it is a coroutine."""
     if inspect.iscoroutine(result):
         result.close()
@@ -135,20 +129,20 @@ def plain(what: str, result: T) -> T:
     return result
 
 
-class BlockingHandle(Generic[H]):
+class BlockingHandle[H]:
     """The base class of blocking handles. `make` creates the corresponding async handle."""
 
-    def __init__(self, runner: Runner[S], make: Callable[[S], H]) -> None:
+    def __init__[S: EntryPoint](self, runner: Runner[S], make: Callable[[S], H]) -> None:
         #: An async handle that never connects. Creating it validates the arguments.
         self._checker = make(runner.checker)
         self._runner: Runner[Any] = runner
         self._make: Callable[[Any], H] = make
 
-    def _run(self, what: str, work: Callable[[H], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def _run[T](self, what: str, work: Callable[[H], Awaitable[T]], *, must_finish: bool = False) -> T:
         """Runs `work` with the async handle, and returns its result."""
         return self._runner.run(what, lambda shared: work(self._make(shared)), must_finish=must_finish)
 
-    def _begin(self, what: str, work: Callable[[H], Awaitable[T]], undo: Callable[[H, T], Awaitable[object]]) -> T:
+    def _begin[T](self, what: str, work: Callable[[H], Awaitable[T]], undo: Callable[[H, T], Awaitable[object]]) -> T:
         """Like `_run`, for work that must be undone later. If the caller is interrupted just as the work completes,
         `undo` is called here. Do all bookkeeping in `work`, because Ctrl-C can interrupt any call after this one."""
         done: list[T] = []

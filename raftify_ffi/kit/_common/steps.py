@@ -1,7 +1,5 @@
 """Limits on the stored data that one command gathers, from library format 4 on. They keep it within its declared cost."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -3,22 +3,18 @@
 A plain watch needs none, because each of its results is complete.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from copy import copy
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.api.classes import P, Query
+from ..._replicated.api.classes import Query
 from ..._replicated.api.parts import StateId, split_result, wrap_query
 from .part import PartProxy
 from .upgrade import lacks_state_ids
-
-T = TypeVar("T")
 
 #: How long queries go without a state id after a node of an older release has rejected one.
 _PROBE_INTERVAL_S: Final = 30.0
@@ -49,11 +45,11 @@ class StateTracker:
         other._part = part
         return other
 
-    def watch(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
+    def watch[**P, T](self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Watch[T]:
         """Watches a query. The watch also yields an unchanged result if the state was replaced."""
         return self._part.caller.watch(_Tracked(self._part.question(method, *args, **kwargs), self))
 
-    async def query(self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def query[**P, T](self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         question = _Tracked(self._part.question(method, *args, **kwargs), self)
         return await self._part.caller.answer(question, self._limit)
 
@@ -68,7 +64,7 @@ class StateTracker:
             self._repair_index = state.repair_index
 
 
-class _Tracked(Generic[T]):
+class _Tracked[T]:
     """A query whose result has a state id, unless the node runs an older release."""
 
     def __init__(self, question: Question[T], tracker: StateTracker) -> None:

@@ -5,13 +5,11 @@ read it, and a type can gain optional fields while older values remain. A writer
 not declare (`unknown_fields.py`).
 """
 
-from __future__ import annotations
-
 import functools
 import reprlib
 from collections.abc import Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 import msgspec.inspect
@@ -21,14 +19,6 @@ from ..._replicated.api.classes import field_names, identical, loss
 from .errors import WrongType
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written
-
-if TYPE_CHECKING:
-    import typing_extensions
-
-    #: The type of a handle's values. The default lets applications annotate with a bare `Dict` or `Queue`.
-    V = typing_extensions.TypeVar("V", default=Any)
-else:
-    V = TypeVar("V")
 
 _BINARY_TYPES: Final = (bytes, bytearray)
 #: By the class that a value is read back as: the classes that it may be written as. Type checkers accept these for
@@ -44,7 +34,7 @@ _SAMPLE_INTEGERS: Final = (-(1 << 63), 1, (1 << 64) - 1)
 _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
 
-class ValueCodec(Generic[V]):
+class ValueCodec[V = Any]:
     """Encodes and decodes values without a declared type. `where` names the value in errors."""
 
     #: Whether a stored value can have fields that the type does not declare.
@@ -67,7 +57,7 @@ class ValueCodec(Generic[V]):
         return value_of(data)  # type: ignore[no-any-return]
 
 
-class _TypedCodec(ValueCodec[V]):
+class _TypedCodec[V = Any](ValueCodec[V]):
     def __init__(self, annotation: Any) -> None:
         msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
         self._annotation = annotation
@@ -169,7 +159,7 @@ def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
         return _UNTYPED
     try:
         return _typed(annotation)
-    except (TypeError, NameError, AttributeError):
+    except TypeError, NameError, AttributeError:
         raise InvalidArgument(
             f"{where}: {_name_of(annotation)} is not supported as a value type; use a dataclass, msgspec.Struct, "
             "NamedTuple, TypedDict or built-in type, whose annotations are such types too and are defined at runtime"

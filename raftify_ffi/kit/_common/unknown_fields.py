@@ -3,8 +3,6 @@
 Everything here works on JSON-like data, and on msgspec's description of its type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ part of the log. So only its text tells them apart. The library format cannot: a
 node that answers it. No other module of the kit reads that text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

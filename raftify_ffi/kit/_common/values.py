@@ -1,14 +1,12 @@
 """Validates and encodes user values, which must be JSON-serializable or bytes. They are stored as MessagePack."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import math
 from collections.abc import Awaitable
 from datetime import date, time
 from decimal import Decimal
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 from uuid import UUID
 
 import msgspec
@@ -18,8 +16,6 @@ from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
 from ..._replicated.api.classes import contents
-
-T = TypeVar("T")
 
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
@@ -71,7 +67,7 @@ def value_of(data: bytes) -> Any:
     because it must not block a queue or hide the other keys of a dict."""
     try:
         return _decode(data)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         return data
 
 
@@ -107,7 +103,7 @@ def count_of(where: str, what: str, number: object, most: int) -> int:
     return number
 
 
-async def result_of(value: Awaitable[T]) -> T:
+async def result_of[T](value: Awaitable[T]) -> T:
     """Returns the result of a user's function, awaiting it if needed. Synchronous functions are accepted too: by this
     point the work is done, and raising an error would cause it to be repeated."""
     if inspect.isawaitable(value):

@@ -1,7 +1,5 @@
 """Lets waiters far back in a wait queue share one watch until their turn is near."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 

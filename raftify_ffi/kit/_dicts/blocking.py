@@ -1,9 +1,7 @@
 """Blocking handles for shared dicts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Generic, NoReturn, TypeVar, overload
+from typing import Any, NoReturn, overload
 
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument
@@ -16,10 +14,8 @@ from .caches import CacheInfo
 from .handles import DEFAULT_SCAN_KEYS, Change, Contents, Dict, Entry, KeyEntry, Transaction
 from .state import Dicts
 
-T = TypeVar("T")
 
-
-class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
+class BlockingDict[V = Any](BlockingHandle[Dict[V]]):
     """The synchronous version of `Dict`."""
 
     @overload
@@ -27,7 +23,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
     @overload
     def get(self, key: str) -> V | None: ...
     @overload
-    def get(self, key: str, default: T) -> V | T: ...
+    def get[T](self, key: str, default: T) -> V | T: ...
     def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
         return self._run("get()", lambda one: one.get(key, default))
@@ -38,7 +34,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
             keys = list(keys)  # a generator runs on the caller's thread
         return self._run("get_many()", lambda one: one.get_many(keys))
 
-    def transaction(self, work: Callable[[BlockingTransaction[V]], T]) -> T:
+    def transaction[T](self, work: Callable[[BlockingTransaction[V]], T]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
 
         `work` is called again if another client changes a key that it has read.
@@ -71,7 +67,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
     @overload
     def watch(self, key: str) -> BlockingWatch[V | None]: ...
     @overload
-    def watch(self, key: str, default: T) -> BlockingWatch[V | T]: ...
+    def watch[T](self, key: str, default: T) -> BlockingWatch[V | T]: ...
     def watch(self, key: str | None = None, default: Any = None, *, prefix: str = "") -> BlockingWatch[Any]:
         """Returns an iterator that yields a key's current value, and a new one whenever it changes.
 
@@ -196,7 +192,7 @@ class BlockingDict(BlockingHandle[Dict[V]], Generic[V]):
         return self._run("contents()", lambda handle: handle.contents(prefix))
 
 
-class BlockingTransaction(Generic[V]):
+class BlockingTransaction[V = Any]:
     """The reads and pending writes of one attempt at a `BlockingDict.transaction`."""
 
     def __init__(self, of: BlockingDict[V], transaction: Transaction[V]) -> None:
@@ -208,7 +204,7 @@ class BlockingTransaction(Generic[V]):
     @overload
     def get(self, key: str) -> V | None: ...
     @overload
-    def get(self, key: str, default: T) -> V | T: ...
+    def get[T](self, key: str, default: T) -> V | T: ...
     def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
         return self._of._run("get()", lambda _: self._transaction.get(key, default))

@@ -4,8 +4,6 @@ A cache has an index of its keys by version, which is the order in which they we
 dict that becomes a cache is indexed a page at a time, and evicts nothing until that is done.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping

@@ -1,12 +1,10 @@
 """Sends a client's dict reads and writes. Concurrent ones for the same dict are batched (`_calls/batcher.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Coroutine
 from contextlib import AsyncExitStack
-from typing import Any, Final, Generic, NamedTuple
+from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from ..._calls.batcher import RETRY_ALONE, ByName
@@ -16,7 +14,7 @@ from ..._replicated.api.classes import MAX_COMMAND_ITEMS
 from ..._util.backoff import FULL_JITTER, jittered
 from .._common.errors import WrongType
 from .._common.part import PartProxy
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of
 from .feed import Feed
@@ -133,7 +131,7 @@ async def back_off(previous_attempts: int) -> None:
     await asyncio.sleep(jittered(_BACKOFF_STEP_S * previous_attempts, FULL_JITTER))
 
 
-class StoredDict(Generic[V]):
+class StoredDict[V = Any]:
     """The calls and codec of one dict, which its handle, transactions and iterators share."""
 
     def __init__(self, calls: DictCalls, name: str, limit: Timeout, codec: ValueCodec[V]) -> None:

@@ -3,11 +3,9 @@
 Every step stores its progress before the next `await`, so a cancelled or failed call can simply be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
@@ -17,8 +15,6 @@ from .._common.tracker import StateTracker
 from .._common.upgrade import OLDER_RELEASE, suppress_older_release
 from .history import Change
 from .state import Dicts, KeyPage
-
-T = TypeVar("T")
 
 #: The keys in each query of a scan. Commands wait while a node answers it.
 PAGE_KEYS: Final = 2000
@@ -53,10 +49,10 @@ class Feed:
             tracker.watch(Dicts.newest_with_prefix, name, prefix) if prefix else tracker.watch(Dicts.newest, name)
         )
 
-    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def ask[T](self, call: Callable[[], Awaitable[T]]) -> T:
         return await (with_retries(call) if self._retries else call())
 
-    async def _filtered(self, call: Callable[[], Awaitable[T]]) -> T:
+    async def _filtered[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Makes a call that depends on `_is_filtered`, and repeats it without the filter if the node lacks that."""
         if self._is_filtered:
             try:

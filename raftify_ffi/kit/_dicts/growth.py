@@ -4,8 +4,6 @@ That can be several times the size of the call: tables escape the zero bytes of 
 value. The index of TTLs repeats the key and the dict's name.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..._capacity.ledger import text_size

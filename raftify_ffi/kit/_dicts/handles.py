@@ -1,11 +1,9 @@
 """Async handles for shared dicts."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, NoReturn, TypeVar, overload
+from typing import Any, Final, NamedTuple, NoReturn, overload
 
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.durations import Duration
@@ -13,7 +11,7 @@ from ..._ffi.timeouts import Timeout
 from ..._model.sizes import Size
 from .._common.paging import wanted
 from .._common.part import Values
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.values import result_of, size_of, text_of, time_of
 from . import history
 from .caches import CacheInfo
@@ -23,49 +21,43 @@ from .feed import BeginAgain as BeginAgain
 from .items import Item
 from .state import Dicts
 
-T = TypeVar("T")
-
 DEFAULT_SCAN_KEYS: Final = 1000
 
-if TYPE_CHECKING:  # Python 3.10 has no generic named tuples at runtime
 
-    class Entry(NamedTuple, Generic[V]):
-        """A key's value, and the version in which it was set."""
+class Entry[V = Any](NamedTuple):
+    """A key's value, and the version in which it was set."""
 
-        value: V
-        version: int
-
-    class KeyEntry(NamedTuple, Generic[V]):
-        """A key that a scan has found, with its value and version."""
-
-        key: str
-        value: V
-        version: int
-
-    class Change(NamedTuple, Generic[V]):
-        """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
-
-        Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
-        """
-
-        key: str
-        value: V
-        version: int
-        deleted: bool
-
-else:
-    Entry = NamedTuple("Entry", [("value", Any), ("version", int)])  # noqa: UP014
-    KeyEntry = NamedTuple("KeyEntry", [("key", str), ("value", Any), ("version", int)])  # noqa: UP014
-    Change = NamedTuple("Change", [("key", str), ("value", Any), ("version", int), ("deleted", bool)])  # noqa: UP014
+    value: V
+    version: int
 
 
-class Contents(dict[str, V]):
+class KeyEntry[V = Any](NamedTuple):
+    """A key that a scan has found, with its value and version."""
+
+    key: str
+    value: V
+    version: int
+
+
+class Change[V = Any](NamedTuple):
+    """A change of a key. If the key was deleted or has expired, `deleted` is true and the value is None.
+
+    Every change has its own `version`, which you can pass to `changes(since=…)` and as `if_version`.
+    """
+
+    key: str
+    value: V
+    version: int
+    deleted: bool
+
+
+class Contents[V = Any](dict[str, V]):
     """A consistent copy of a dict. Follow later changes with `changes(since=contents.version)`."""
 
     version: int
 
 
-class Dict(Generic[V]):
+class Dict[V = Any]:
     """A replicated key-value map. Keys are strings. Values must have the dict's type, or without one be
     JSON-serializable or bytes.
     """
@@ -80,7 +72,7 @@ class Dict(Generic[V]):
     @overload
     async def get(self, key: str) -> V | None: ...
     @overload
-    async def get(self, key: str, default: T) -> V | T: ...
+    async def get[T](self, key: str, default: T) -> V | T: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`."""
         item = await self._stored.read(key)
@@ -268,7 +260,7 @@ class Dict(Generic[V]):
         found.version = version
         return found
 
-    async def transaction(self, work: Callable[[Transaction[V]], Awaitable[T]]) -> T:
+    async def transaction[T](self, work: Callable[[Transaction[V]], Awaitable[T]]) -> T:
         """Runs `work` as an atomic transaction over several keys, and returns its result.
 
         Transactions are optimistic: `work` is called again if another client changes a key that it has read. If
@@ -303,7 +295,7 @@ class Dict(Generic[V]):
     @overload
     def watch(self, key: str) -> Values[V | None]: ...
     @overload
-    def watch(self, key: str, default: T) -> Values[V | T]: ...
+    def watch[T](self, key: str, default: T) -> Values[V | T]: ...
     def watch(self, key: str | None = None, default: Any = None, *, prefix: str = "") -> Values[Any]:
         """Returns an async iterator that yields a key's current value, and a new one whenever it changes.
 
@@ -330,7 +322,7 @@ class Dict(Generic[V]):
         return Changes(self._stored, since, text_of("prefix", prefix))
 
 
-class Transaction(Generic[V]):
+class Transaction[V = Any]:
     """The reads and pending writes of one attempt at a `Dict.transaction`."""
 
     def __init__(self, of: Dict[V]) -> None:
@@ -347,7 +339,7 @@ class Transaction(Generic[V]):
     @overload
     async def get(self, key: str) -> V | None: ...
     @overload
-    async def get(self, key: str, default: T) -> V | T: ...
+    async def get[T](self, key: str, default: T) -> V | T: ...
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns the value of a key, or `default`. It sees the transaction's own writes, and reading
         a key again returns the same value."""
@@ -403,7 +395,7 @@ class Transaction(Generic[V]):
         return True
 
 
-class Changes(AsyncIterator[Change[V]], Generic[V]):
+class Changes[V = Any](AsyncIterator[Change[V]]):
     """Yields every change of a dict, in order. It waits while there is no leader."""
 
     def __init__(self, of: StoredDict[V], since: int | None, prefix: str) -> None:

@@ -5,8 +5,6 @@ it. From format 2, a checkpoint follows each half of the retained history. It wa
 behind: readers of a prefix, and of a dict that has no retained changes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import Final, NamedTuple, Protocol
 

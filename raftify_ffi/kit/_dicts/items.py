@@ -8,8 +8,6 @@ a deadline. A key whose deadline has passed reads as absent, even if earlier key
 were set in library format 1 are alarms, and are not stored here.
 """
 
-from __future__ import annotations
-
 import copy
 import struct
 from collections.abc import Collection, Iterable, Iterator

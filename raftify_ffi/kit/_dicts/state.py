@@ -11,8 +11,6 @@ The commands and queries are declared here, because the log stores their names. 
 retains their changes, `caches.py` evicts them, and `windows.py` has the algorithms of the rate limits.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The sliding and the moving window: two rate limit algorithms that keep their state in the keys of a dict."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Blocking handles for locks, semaphores, elections, groups and barriers."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
@@ -10,7 +8,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType, TracebackType
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..._client.blocking_watch import BlockingWatch
 from ..._errors import InvalidArgument, RaftError
@@ -18,14 +16,11 @@ from ..._ffi.durations import Duration
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._util.threads import start_callback
 from .._common.errors import LeaseLost
-from .._common.runner import BlockingHandle, Runner, S, plain, refuse_async
+from .._common.runner import BlockingHandle, EntryPoint, Runner, plain, refuse_async
 from .handles import Barrier, Election, Group, Lease, ReadWriteLock, check_callback
 from .held import Acquisitions, Held, acquisition_of
 from .keeper import Claimed
 from .state import Holder
-
-T = TypeVar("T")
-L = TypeVar("L", bound=Lease)
 
 
 class Term(int):
@@ -71,13 +66,13 @@ class _Block(NamedTuple):
     caller: _Caller
 
 
-class BlockingLease(BlockingHandle[L]):
+class BlockingLease[L: Lease](BlockingHandle[L]):
     """A lease that is held while a `with` block runs. If it was lost, the end of the block raises `LeaseLost`.
 
     Any number of threads may use the same object, and a block may end on another thread than it began on.
     """
 
-    def __init__(self, runner: Runner[S], make: Callable[[S], L]) -> None:
+    def __init__[S: EntryPoint](self, runner: Runner[S], make: Callable[[S], L]) -> None:
         super().__init__(runner, make)
         self._name = self._checker._terms.name
         self._blocks: list[_Block] = []
@@ -179,7 +174,7 @@ class BlockingElection(BlockingLease[Election]):
         """Returns an iterator over the leader's value: the current one, and then each change."""
         return BlockingWatch(self._run, lambda election: election.watch())
 
-    def run(self, work: Callable[[Term], T]) -> T:
+    def run[T](self, work: Callable[[Term], T]) -> T:
         """Calls `work(term)` once this client is elected, and returns its result.
 
         Nothing interrupts a thread, so `work` should return when `term.lost` is true. It is then called again in
@@ -211,7 +206,7 @@ class BlockingElection(BlockingLease[Election]):
 class BlockingGroup(BlockingHandle[Group]):
     """Tracks which processes are alive: `with shared.group("web", "10.0.0.5:8000"):`."""
 
-    def __init__(self, runner: Runner[S], make: Callable[[S], Group]) -> None:
+    def __init__[S: EntryPoint](self, runner: Runner[S], make: Callable[[S], Group]) -> None:
         super().__init__(runner, make)
         self._joined: list[tuple[int, Group]] = []
 

@@ -4,8 +4,6 @@ All clients watch the same query, which gives the index of the latest break. Whe
 were granted before it, and the renewal finds out which ones are gone. If the state is replaced, they renew them all.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

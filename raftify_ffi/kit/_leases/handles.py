@@ -1,7 +1,5 @@
 """Async handles for locks, semaphores, elections, groups and barriers."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os
@@ -10,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Final, TypeVar
+from typing import Final
 
 from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
@@ -25,8 +23,6 @@ from .._common.values import MAX_DURATION_S, result_of, seconds_of
 from .held import Acquisitions, Held
 from .keeper import Claimed, Keeper, Terms
 from .state import ANY, Holder, Leases
-
-T = TypeVar("T")
 
 #: The default TTL: how many seconds a claim lasts without renewal.
 DEFAULT_TTL_S: Final = 10.0
@@ -180,7 +176,7 @@ class ReadWriteLock:
 class Election(Lease):
     """A leader election: at most one candidate leads at a time. Use `run`, or `async with election as term:`."""
 
-    async def run(self, work: Callable[[int], Awaitable[T]]) -> T:
+    async def run[T](self, work: Callable[[int], Awaitable[T]]) -> T:
         """Calls `work(term)` once this process is elected, and returns its result.
 
         If leadership is lost, `work` is cancelled, and called again in this process's next term.

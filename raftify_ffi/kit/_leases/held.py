@@ -1,7 +1,5 @@
 """`Held`, and the bookkeeping that lets any thread or task release a lease."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -8,15 +8,13 @@ Invariants:
 - Claims with similar TTLs are renewed in one call. A short TTL never shortens the deadline of a long one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ..._errors import InvalidArgument, RaftError
 from ..._ffi.timeouts import DEFAULT, Timeout, seconds
@@ -31,8 +29,6 @@ from .._common.retry import log_failure, with_retries
 from .._common.wait_queue import come_near
 from .breaks import BreakWatch
 from .state import Leases
-
-T = TypeVar("T")
 
 #: The most claims in one command, which blocks other commands while it runs.
 _MAX_BATCH_CLAIMS: Final = 1000
@@ -340,7 +336,7 @@ def _magnitude(ttl: float) -> int:
     return math.frexp(ttl)[1]
 
 
-def _call(call: Callable[[], Awaitable[T]], outlasts_outages: bool) -> Awaitable[T]:
+def _call[T](call: Callable[[], Awaitable[T]], outlasts_outages: bool) -> Awaitable[T]:
     return with_retries(call) if outlasts_outages else call()
 
 

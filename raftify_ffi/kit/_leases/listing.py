@@ -1,7 +1,5 @@
 """Lists and breaks leases, for operators. A lease's name has its kind in front, as in `lock/report`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

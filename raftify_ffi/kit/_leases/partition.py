@@ -1,7 +1,5 @@
 """The async handle that distributes items among processes."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterable

@@ -9,8 +9,6 @@ A claim ends when its owner releases it or has not renewed it for `ttl` seconds,
 claims are granted in the same log entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """The async and blocking handles for rate limits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..._errors import InvalidArgument, Refused

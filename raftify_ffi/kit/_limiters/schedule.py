@@ -4,8 +4,6 @@ Reserved permits are numbered consecutively, and a waiter's *ticket* is the numb
 one interval earlier than the newest ticket for each permit that lies between them and has not been cancelled.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

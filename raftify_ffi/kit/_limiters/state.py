@@ -8,8 +8,6 @@ Limits use the log's clock. If a leader's clock is far ahead, a limit forgets th
 the rate until the other clocks catch up.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 import time

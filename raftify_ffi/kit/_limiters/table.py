@@ -1,14 +1,12 @@
 """`LimitTable`: one entry for each rate limit, so that a call reads and writes only that."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterator
 from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._replicated.api.parts import POSITION_BYTES, K, OrderedTable, Step, V, decode_text, encode_text, in_order
+from ..._replicated.api.parts import POSITION_BYTES, OrderedTable, Step, decode_text, encode_text, in_order
 
 #: A rate and a burst.
 Setting = tuple[float, int]
@@ -33,7 +31,7 @@ def _at_old_positions(old: bytes, new: bytes) -> bytes:
     return old[:kept] + new[kept - POSITION_BYTES :]
 
 
-class LimitTable(OrderedTable[K, V]):
+class LimitTable[K: str, V](OrderedTable[K, V]):
     """As a mapping, it has only the time of each limit."""
 
     __slots__ = ()

@@ -6,8 +6,6 @@ Invariants:
 - A waiter that gives up cancels its reservation, even one that is still in flight. Reservations never expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -184,7 +182,7 @@ class Waiters:
                 due = loop.time() + reservation.wait
                 waiter = _Waiter(reservation.ticket, due, reservation.index, rule.rate, deadline, loop.create_future())
                 return await self._wait_in(rule.name, reservation.queue, waiter)
-        except (asyncio.CancelledError, _TooLate, Closed):
+        except asyncio.CancelledError, _TooLate, Closed:
             await asyncio.wait([self._releases.begin(self._give_up(rule, reserving, count))], timeout=RELEASE_WAIT_S)
             raise
         if reservation.wait:

@@ -1,7 +1,5 @@
 """Blocking handles for job queues and timers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterable
@@ -9,7 +7,7 @@ from contextlib import suppress
 from datetime import datetime, tzinfo
 from functools import cached_property
 from types import TracebackType
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..._errors import RaftError
 from ..._ffi.durations import Duration
@@ -24,11 +22,8 @@ from .messages import Counts, JobState, Receipt
 from .timer_handles import TimerInfo, Timers
 from .timers import MAX_PAGE_ITEMS
 
-T = TypeVar("T")
-C = TypeVar("C", bound=Consumer[Any])
 
-
-class BlockingJob(Generic[V]):
+class BlockingJob[V = Any]:
     """A job that this thread has taken. No other worker gets it until its lease expires.
 
     `with job:` renews the lease, and ends with `done()`, or with `fail()` if the block raises. If the lease was
@@ -42,7 +37,7 @@ class BlockingJob(Generic[V]):
         #: As in `Job`.
         self.queue, self.number, self.token, self.attempt = job.queue, job.number, job.token, job.attempt
 
-    def _run(self, what: str, work: Callable[[Job[V]], Awaitable[T]], *, must_finish: bool = False) -> T:
+    def _run[T](self, what: str, work: Callable[[Job[V]], Awaitable[T]], *, must_finish: bool = False) -> T:
         return self._queue._run(what, lambda _: work(self._job), must_finish=must_finish)
 
     @cached_property
@@ -118,7 +113,7 @@ class BlockingJob(Generic[V]):
         self._run("release()", lambda job: job.release())
 
 
-class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
+class BlockingConsumer[C: Consumer[Any], V = Any](BlockingHandle[C]):
     """The base class of `BlockingQueue` and `BlockingQueueGroup`."""
 
     def take(
@@ -192,11 +187,11 @@ class BlockingConsumer(BlockingHandle[C], Generic[C, V]):
                 warn(taken, error)
 
 
-class BlockingQueueGroup(BlockingConsumer[QueueGroup[V], V]):
+class BlockingQueueGroup[V = Any](BlockingConsumer[QueueGroup[V], V]):
     """The synchronous version of `QueueGroup`: takes jobs from several queues."""
 
 
-class BlockingQueue(BlockingConsumer[Queue[V], V]):
+class BlockingQueue[V = Any](BlockingConsumer[Queue[V], V]):
     """The synchronous version of `Queue`: a job queue with at-least-once delivery."""
 
     # ---- generated from `Queue` by tools/generate_blocking.py; do not edit -------------------------------------------

@@ -1,7 +1,5 @@
 """Sends a client's queue operations. Concurrent ones for the same queue are batched (`_calls/batcher.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple

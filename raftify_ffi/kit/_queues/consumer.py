@@ -1,14 +1,12 @@
 """`Consumer`: the calls with which a worker takes jobs, from one queue or from several."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import traceback
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from copy import copy
 from functools import partial
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ..._errors import InvalidArgument, QuotaExceeded
 from ..._ffi.durations import Duration
@@ -21,14 +19,12 @@ from .._common.namespace import Namespace
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MAX_LATE_GRANTS, clock
 from .._common.retry import MAX_BACKOFF_S, with_retries
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.values import result_of, time_of
 from .calls import WAIT_S, QueueCalls, Request
 from .jobs import Job, is_cancellation, lease_of, printable
 from .messages import MAX_JOBS_PER_COMMAND, Delivery, Taker
 from .stall_guard import StallGuard
-
-T = TypeVar("T")
 
 #: The default lease: how many seconds a worker has a job without renewal.
 DEFAULT_LEASE_S: Final = 30.0
@@ -43,7 +39,7 @@ class Event(Protocol):
     def is_set(self) -> bool: ...
 
 
-class Consumer(Generic[V]):
+class Consumer[V = Any]:
     """The base class of `Queue` and `QueueGroup`."""
 
     def __init__(
@@ -245,7 +241,7 @@ class Consumer(Generic[V]):
                 end.cancel()
 
 
-async def _for_each(where: str, jobs: Iterable[Job[V]], call: Callable[[Job[V]], Awaitable[bool]]) -> list[bool]:
+async def _for_each[V](where: str, jobs: Iterable[Job[V]], call: Callable[[Job[V]], Awaitable[bool]]) -> list[bool]:
     """Makes the calls concurrently, so that they are batched. An error is raised only after all of them have ended."""
     results = await asyncio.gather(*map(call, list_of(where, jobs, Job)), return_exceptions=True)
     for result in results:
@@ -254,7 +250,7 @@ async def _for_each(where: str, jobs: Iterable[Job[V]], call: Callable[[Job[V]],
     return [result is True for result in results]
 
 
-def list_of(where: str, items: Iterable[T], kind: type[Any]) -> list[T]:
+def list_of[T](where: str, items: Iterable[T], kind: type[Any]) -> list[T]:
     """Returns the items, or raises `InvalidArgument` unless they are a collection of `kind`."""
     found = list(items) if isinstance(items, Iterable) and not isinstance(items, (str, bytes)) else None
     if found is None or not all(isinstance(item, kind) for item in found):

@@ -1,7 +1,5 @@
 """Parses a cron expression, such as `30 3 * * mon`, into the numbers that are stored in the log."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final, NamedTuple
 

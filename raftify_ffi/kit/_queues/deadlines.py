@@ -7,8 +7,6 @@ report has covered that index, the deadline is *started*, and holds a time.
 From library format 3 on, a delay may end at a *date* instead, by the log's clock.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from bisect import bisect_left

@@ -7,8 +7,6 @@ That second command proves that the worker is alive, so that a dead one uses up 
 skips it: it is leased directly, and reaches the worker through its watch.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar, Final
 
 from ... import query

@@ -1,7 +1,5 @@
 """The bytes that a command of `Queues` adds to the state. Each deadline and each alarm has a copy of the queue's name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..._capacity.ledger import text_size

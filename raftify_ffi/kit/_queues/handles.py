@@ -1,7 +1,5 @@
 """Async handles for job queues."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -13,7 +11,7 @@ from .._common.errors import WrongType
 from .._common.namespace import Namespace
 from .._common.paging import wanted
 from .._common.part import PartProxy
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
@@ -61,7 +59,7 @@ class JobInfo(NamedTuple):
     reason: str
 
 
-class Queue(Consumer[V]):
+class Queue[V = Any](Consumer[V]):
     """A job queue with at-least-once delivery. One worker at a time has each job.
 
     A job may run twice, so make your handler idempotent, or check the job's fencing token.
@@ -225,7 +223,7 @@ class Queue(Consumer[V]):
         await self._part.call(Queues.expire_queue, self._name, None if ttl is None else time_of("ttl", ttl))
 
 
-class QueueGroup(Consumer[V]):
+class QueueGroup[V = Any](Consumer[V]):
     """Takes jobs from several queues, with one wait for all of them. `job.queue` tells where a job came from.
 
     Example:

@@ -4,8 +4,6 @@ Renewals that overlap can be applied in any order. So a longer TTL only counts f
 the earlier TTL have ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

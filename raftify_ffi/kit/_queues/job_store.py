@@ -6,8 +6,6 @@ block every node. So after an upgrade a job is in either of them, and an alarm m
 A job changes its state by `_extract_job`, followed by `_insert_job` or `_forget_job`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """`JobTable`: the packed storage for the jobs of all queues, from library format 2 on."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Annotated, ClassVar, Final, NamedTuple

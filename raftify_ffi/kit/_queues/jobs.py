@@ -1,15 +1,12 @@
 """A job that a worker has taken from a queue, for async code."""
 
-from __future__ import annotations
-
 import asyncio
-import sys
 import time
 import weakref
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial
 from types import TracebackType
-from typing import Final, Generic
+from typing import Any, Final
 
 from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
@@ -21,7 +18,7 @@ from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S
 from .._common.renewal import MIN_TTL_S, clock
 from .._common.retry import log_failure
-from .._common.typed import V, ValueCodec
+from .._common.typed import ValueCodec
 from .._common.values import text_of, time_of
 from .calls import QueueCalls, Request
 from .job_renewal import JobRenewal
@@ -37,7 +34,7 @@ _MAX_BACKOFF_S: Final = 600
 _MAX_REASON_CHARS: Final = 1000
 
 
-class Job(Generic[V]):
+class Job[V = Any]:
     """A job that this worker has taken. No other worker gets it until its lease expires."""
 
     def __init__(
@@ -307,9 +304,8 @@ def is_cancellation(error: BaseException | None) -> bool:
     Python 3.10 cannot tell the two apart."""
     if not isinstance(error, asyncio.CancelledError):
         return False
-    if sys.version_info >= (3, 11):
-        task = asyncio.current_task()
-        return task is None or task.cancelling() > 0
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
     return True
 
 

@@ -3,8 +3,6 @@
 After an upgrade, jobs leave it when their state changes, and in the background (`job_store.py`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple

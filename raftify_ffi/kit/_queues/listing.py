@@ -1,9 +1,7 @@
 """Builds a listing of any length from the bounded pages that one query returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sized
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._replicated.api.classes import Query
 from .._common.namespace import Namespace
@@ -13,14 +11,12 @@ from .._common.values import text_of
 from .messages import QueueStats
 from .timers import MAX_PAGE_ITEMS, Pending
 
-N = TypeVar("N", QueueStats, Pending)
-
 
 def page_size(most: int, found: Sized) -> int:
     return min(most - len(found), MAX_PAGE_ITEMS)
 
 
-async def by_name(
+async def by_name[N: (QueueStats, Pending)](
     part: PartProxy,
     query: Query[Any, [str | None, int, str], list[N]],
     namespace: Namespace,

@@ -1,7 +1,5 @@
 """The arguments and results of the commands and queries of `Queues`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final, Literal, NamedTuple
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """`Pages`: a sorted set of byte strings that takes little more memory than the bytes themselves."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import ClassVar, Final

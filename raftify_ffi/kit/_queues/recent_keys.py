@@ -1,7 +1,5 @@
 """`RecentKeys`: the idempotency keys of the latest puts."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import ClassVar, Final
 

@@ -5,9 +5,7 @@ syntax can grow without changing how old logs replay. This module is part of the
 results in every release. `zones.py` adds time zones.
 """
 
-from __future__ import annotations
-
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
@@ -48,14 +46,14 @@ def in_order(times: Times) -> Times:
 def next_time(times: Times, after: float, format: int = LONG_CRON_SEARCH_FORMAT) -> float | None:
     """Returns the first occurrence after `after` as a Unix timestamp, or None if there is none. A command must pass its
     library format."""
-    start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, timezone.utc)
+    start = datetime.fromtimestamp((int(after) // 60 + 1) * 60, UTC)
     for more in range(SEARCH_DAYS if format >= LONG_CRON_SEARCH_FORMAT else _SEARCH_DAYS_FORMAT_1):
         day = start.date() + timedelta(days=more)
         if day.month not in times.months or not _has_day(times, day.day, day.isoweekday() % 7):
             continue
         for hour in times.hours:
             for minute in times.minutes:
-                found = datetime(day.year, day.month, day.day, hour, minute, tzinfo=timezone.utc)
+                found = datetime(day.year, day.month, day.day, hour, minute, tzinfo=UTC)
                 if found >= start:
                     return found.timestamp()
     return None

@@ -1,7 +1,5 @@
 """`StallGuard`: renews a job's lease while Python code cannot run, for example while a C call holds the GIL."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from typing import Final

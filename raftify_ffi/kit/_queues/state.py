@@ -4,8 +4,6 @@ A job waits for a worker, for its delay to pass, or, as a dead letter, for an op
 lease on it. If the worker neither finishes the job nor renews the lease in time, the next worker gets the job.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, islice

@@ -1,9 +1,7 @@
 """The async handle for timers."""
 
-from __future__ import annotations
-
 import time
-from datetime import datetime, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, NamedTuple
 
 from ..._errors import InvalidArgument
@@ -195,7 +193,7 @@ class Timers:
 
 
 def _in_utc(date: float | None) -> datetime | None:
-    return None if date is None else datetime.fromtimestamp(date, timezone.utc)
+    return None if date is None else datetime.fromtimestamp(date, UTC)
 
 
 def schedule_of(timer: Pending) -> str:

@@ -4,8 +4,6 @@ Periodic timers measure elapsed time, so a wrong wall clock does not affect them
 A timer that has missed several firings fires once to catch up.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush

@@ -1,9 +1,7 @@
 """Reads the UTC offsets of a time zone on the client, for the log (`zones.py`)."""
 
-from __future__ import annotations
-
 import functools
-from datetime import datetime, timezone, tzinfo
+from datetime import UTC, datetime, tzinfo
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -19,13 +17,13 @@ _MAX_NAME_CHARS: Final = 256
 
 def zone_of(tz: str | tzinfo | None) -> Zone | None:
     """Returns the offsets of a zone, or None for UTC. Raises `InvalidArgument` for an unknown zone."""
-    if tz is None or tz is timezone.utc or (isinstance(tz, (str, ZoneInfo)) and str(tz) == "UTC"):
+    if tz is None or tz is UTC or (isinstance(tz, (str, ZoneInfo)) and str(tz) == "UTC"):
         return None
     if isinstance(tz, str):
         name = tz
         try:
             tz = ZoneInfo(name)
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise InvalidArgument(
                 f"tz={name[:_MAX_NAME_CHARS]!r}: unknown time zone; use a case-sensitive IANA name such as "
                 "'Europe/Berlin', and run `pip install tzdata` if this machine has no time zone database"

@@ -5,12 +5,10 @@ the zone's UTC offsets up to `END_YEAR`. A later year uses the offsets of the la
 which is exact for rules such as "the last Sunday in March". A timer therefore never runs out of offsets.
 """
 
-from __future__ import annotations
-
 import calendar
 import math
 from bisect import bisect_right
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import pairwise
 from operator import itemgetter
 from typing import Annotated, Final, NamedTuple
@@ -82,11 +80,11 @@ def is_plausible(zone: Zone) -> bool:
 
 
 def start_of(year: int) -> float:
-    return datetime(year, 1, 1, tzinfo=timezone.utc).timestamp()
+    return datetime(year, 1, 1, tzinfo=UTC).timestamp()
 
 
 def _period_at(zone: Zone, at: float) -> _Period:
-    year = datetime.fromtimestamp(at, timezone.utc).year
+    year = datetime.fromtimestamp(at, UTC).year
     if year < END_YEAR:
         return _listed_period(zone, at, -math.inf, start_of(END_YEAR))
     like = next(one for one in range(END_YEAR - 1, 0, -1) if _calendar_of(one) == _calendar_of(year))

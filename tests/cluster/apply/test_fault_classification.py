@@ -1,8 +1,6 @@
 """An exception of `apply` is the command's outcome on every node. If it tells of a fault of the
 node it ran on, that node stops instead."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands that read an archive: `list`, `verify`, `log`, `restore` and `export`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

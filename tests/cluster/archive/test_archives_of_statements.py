@@ -1,7 +1,5 @@
 """An archive from before the switch to pages is exported with any SQLite."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

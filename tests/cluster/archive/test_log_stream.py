@@ -1,7 +1,5 @@
 """The engine's share of continuous backup: following the log, and creating a cluster from a backup and chunks."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from pathlib import Path

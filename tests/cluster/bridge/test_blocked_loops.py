@@ -1,8 +1,6 @@
 """A node's home loop stands still while other event loops make calls. Each call ends by its
 deadline, and says why."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

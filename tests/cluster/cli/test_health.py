@@ -1,7 +1,5 @@
 """What `raftify_cli health` concludes about members that lag, full disks, former addresses and a lost majority."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """`raftify_cli get`, `set`, `delete` and `queue`, and what they say on a cluster of another kind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 """What an operator is promised: the log in an outage, the status, the replacement of a machine,
 probes, and the commands of the operations guides."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`recover` and `check` with a directory that was copied while its node was writing."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The option --tls-require-role."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

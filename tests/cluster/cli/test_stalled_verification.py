@@ -1,7 +1,5 @@
 """`verify` and `repair` end with the reason if the cluster cannot do them, but not if it is only slow."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 

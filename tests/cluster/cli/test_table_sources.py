@@ -1,11 +1,9 @@
 """`raftify_cli table` and `debug entries` on backups and directories, which need none of the application's code."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -37,7 +35,7 @@ async def changes_by_command(directory: Path, *options: str):
 
 
 async def test_an_export_and_an_import_give_equal_values(tmp_path):
-    at = datetime(2027, 1, 4, 9, tzinfo=timezone.utc)
+    at = datetime(2027, 1, 4, 9, tzinfo=UTC)
     async with one_node(tmp_path / "old", Desk()) as old, one_node(tmp_path / "new", Desk()) as new:
         await old.call(Desk.sign_up, users(700))
         await old.call(Desk.place, "ann", 1, Order("paid", Decimal("1.50"), at, b"abcd", {"a": [1.0, float("inf")]}))

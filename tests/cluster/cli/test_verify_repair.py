@@ -1,7 +1,5 @@
 """Real clusters diverge, raise the alarm, and are repaired from the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Clients use another member while their node is paused for a snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

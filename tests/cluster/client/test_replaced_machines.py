@@ -1,7 +1,5 @@
 """Every long-lived client starts with one address, and keeps working while all machines are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

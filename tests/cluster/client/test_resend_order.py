@@ -1,7 +1,5 @@
 """A session's commands are applied in the order of their calls, although connections are reset (S39, admission)."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """A client leaves its calls with a node that is only slow, and moves them from one that hangs."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stale reads through a client need no majority, whichever API makes them."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import socket

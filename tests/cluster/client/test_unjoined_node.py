@@ -1,7 +1,5 @@
 """A node that has not joined a cluster must not answer for it. Its own list of peers is all that it knows."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Who watches a query gets the present answer and then later ones, and never an older one."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Programs for 0.1.67 and 0.1.78: `run()` ends with the node, members come from the configuration,
 and handles do the rest."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -3,12 +3,10 @@
 It has everything that the data of 0.2.0 has, so these tests extend the checks of `recorded_checks_0_2_0.py`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -62,7 +60,7 @@ def test_a_replicated_class_opens_intact(data: Path) -> None:
         for node_id, addr in peers.items():
             assert archive_contents(addr) == load(data / "objects/expected.json"), node_id
         call = client.within(TIMEOUT).call
-        call(Archive.visit, "ann", 0, Visit(datetime(2055, 1, 2, tzinfo=timezone.utc), Decimal(1), "new"))
+        call(Archive.visit, "ann", 0, Visit(datetime(2055, 1, 2, tzinfo=UTC), Decimal(1), "new"))
         recorded = [sign * 2 * 1000**power for sign in (1, -1) for power in range(5)]
         assert call(Archive.latest, "ann") == sorted([0, *recorded], reverse=True)
         cache_of_archive(client).set("new", bytes(200))

@@ -1,8 +1,6 @@
 """Directories of earlier versions open completely, whether the node was closed in order or killed,
 with either log."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import AsyncExitStack

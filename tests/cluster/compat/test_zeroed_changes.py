@@ -3,8 +3,6 @@
 `support/compat/zeroed_changes.py` recorded their directories. Every cluster has acknowledged a duplicate row, which is kept.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

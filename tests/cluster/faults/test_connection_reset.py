@@ -1,7 +1,5 @@
 """A call in flight survives the reset of the connections between its node and the leader (S15, three outcomes)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

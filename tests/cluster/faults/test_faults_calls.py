@@ -1,8 +1,6 @@
 """Every call ends, with an error that says what is known: no leader, no majority, a stopped leader,
 a removed or closed node, a full queue, a command that is too large."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 """A problem around a node is reported with the setting, the value and the remedy, or with the path.
 It disturbs no other node."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """No kind of call waits for a leader that has failed, whether it was killed or has gone silent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing

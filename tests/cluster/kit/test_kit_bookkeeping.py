@@ -1,7 +1,5 @@
 """What the kit keeps for itself either gives way to a quota, or is bounded and does not count."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """A burst of small commands keeps the state within the headroom, although each of their items may store a long name."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress

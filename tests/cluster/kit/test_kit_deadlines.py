@@ -1,7 +1,5 @@
 """`within`: calls of what programs share that end by a deadline of their own (docs/kit/kit.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

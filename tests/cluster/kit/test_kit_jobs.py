@@ -1,13 +1,11 @@
 """Queues and timers with real nodes, whose workers and leaders die (docs/kit/queues.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os
 import time
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -154,7 +152,7 @@ async def test_timers_fire_once_over_a_change_of_the_leader(raft_cluster: RaftCl
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:
         begun = time.monotonic()
-        soon = datetime.now(timezone.utc) + timedelta(seconds=1)
+        soon = datetime.now(UTC) + timedelta(seconds=1)
         for _ in range(3):  # each program sets them when it starts
             await shared.timers.at("launch", soon, queue="jobs", value={"rocket": 5})
             await shared.timers.every("cleanup", 1.2, queue="jobs")

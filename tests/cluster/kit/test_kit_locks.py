@@ -1,7 +1,5 @@
 """Locks and the like, with real nodes (docs/kit/locks.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Items that programs divide among themselves (docs/kit/locks.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The kit at the state quota, and its length limits, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

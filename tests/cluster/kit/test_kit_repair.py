@@ -1,7 +1,5 @@
 """Watches, feeds and subscriptions on real nodes whose states a repair replaces."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

@@ -1,7 +1,5 @@
 """Change feeds that resume on a cluster which was restored, recovered or created again."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

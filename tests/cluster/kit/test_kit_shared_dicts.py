@@ -1,7 +1,5 @@
 """Dicts, counters, sets and limits with real nodes and many clients (docs/kit/dicts.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

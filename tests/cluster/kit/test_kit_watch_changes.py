@@ -1,8 +1,6 @@
 """The ready parts name each query whose answer a command changes. Nobody else is asked again, so none may be left
 out."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Property tests for SQL scripts, cron lines and durations: any input is parsed correctly or raises `InvalidArgument`."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A node calls itself where it listens. An unused port stands for a public address that it cannot reach."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 """One configuration, one cluster: nodes that are started beside the data of others, without their
 own data, or at other addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import shutil

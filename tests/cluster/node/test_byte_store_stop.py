@@ -1,7 +1,5 @@
 """The final snapshot of a byte-level store (S41, graceful stop)."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A leader whose heartbeats pass, while its large entries are dropped or only move slowly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress

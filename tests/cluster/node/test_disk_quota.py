@@ -1,7 +1,5 @@
 """A follower that catches up stays within `disk_quota`, and a node that ran out of room can follow its own advice."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

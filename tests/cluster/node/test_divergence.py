@@ -1,7 +1,5 @@
 """Stores whose results differ from those of the others are found out, and the minority stops."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A background task that keeps failing shows in the status, in `health` and in the metrics, until it succeeds."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import itertools

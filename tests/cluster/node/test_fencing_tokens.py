@@ -1,7 +1,5 @@
 """Fencing tokens (log indexes and terms) keep rising across `snapshot restore` and `recover`."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Files with a cluster's data are created for their owner only, and existing ones keep their permissions."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The library format (S24) and reserved commands, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """A node does not ignore its `peers`: a cluster of one adds them, and a moved node without any waits."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Mapping

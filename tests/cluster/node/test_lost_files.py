@@ -1,7 +1,5 @@
 """Another program deletes or changes a running node's files. The node writes a lost snapshot again, and reports the rest."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Learners that take the place of lost voters (`replace_lost_voters`)."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """One node, and several in one loop: proposals, status, events, closing, cancelling."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients that find another cluster at some of their addresses. All clusters are real ones, of one node each."""
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 

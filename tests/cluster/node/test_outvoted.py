@@ -1,7 +1,5 @@
 """A node whose state differs from an agreeing majority is held back until a repair (S25, state digests)."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator

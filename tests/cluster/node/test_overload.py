@@ -1,7 +1,5 @@
 """An overloaded cluster rejects what it cannot do in time, and keeps serving its other callers."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

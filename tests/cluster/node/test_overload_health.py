@@ -1,7 +1,5 @@
 """`health` fails for overload only if it lasts, and calls with an ordinary deadline fail too."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable

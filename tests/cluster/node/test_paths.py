@@ -1,7 +1,5 @@
 """Paths that start with `~` or an environment variable."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The prepare step (S27) and the state quota (S28), on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

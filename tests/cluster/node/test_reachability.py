@@ -1,7 +1,5 @@
 """What a node reports about a member that becomes unreachable, and that returns."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node becomes ready on its own, so a probe that does not wait sees it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

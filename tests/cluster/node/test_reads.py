@@ -1,7 +1,5 @@
 """Reads are fresh, work on any node, and never see an `apply` half done."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.harness import nodes_in_one_loop, one_node

@@ -1,7 +1,5 @@
 """The program that joined a node to its cluster also restarts it, as the same member."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

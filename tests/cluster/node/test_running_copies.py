@@ -1,7 +1,5 @@
 """Copies of a cluster's directories leave the original alone, and members that have really moved keep working."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Nodes with a secret join a cluster, and a test cluster ignores the credentials of the environment."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """A damaged or missing snapshot file at start. An older one stands in if the log continues from it;
 otherwise the node reports the error."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """A node that is started with the wrong kind of store says so, names the option to change, and harms no data."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

@@ -1,7 +1,5 @@
 """A store can be subclassed, or wrapped in an object that forwards its attributes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Comparing the states of byte stores (S25, state digests) and repairing them (S26, repair), on real nodes."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -1,8 +1,6 @@
 """Versions of a store of bytes (S22, versions): a deploy changes nothing until somebody says so, and every
 node applies a command in the same version, at each replay too."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The time of alarms counts across handovers and planned restarts, but not while there is no leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

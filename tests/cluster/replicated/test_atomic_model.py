@@ -1,7 +1,5 @@
 """Atomic classes on real nodes. `unit/` has the same model test without nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A running cluster makes its class atomic."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """An upgraded node that differs is held back until a rollback heals it (S48), and an alarm prevents activations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

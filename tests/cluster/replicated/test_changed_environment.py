@@ -1,7 +1,5 @@
 """An unchecked replay with another value from the environment can be undone (S29, changed code)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Another release must replay the log to the state that the node had (S47, checked replay)."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import re

@@ -1,7 +1,5 @@
 """Fields, arguments and methods that are added with `Since` and `since=`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import secrets
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Annotated, Any
 
 import pytest
@@ -47,7 +47,7 @@ class Desk(Datastore, Timed):
         self.signups += 1
         if email in self.users:
             raise Refused("taken", code="taken")
-        self.users[email] = User(secrets.token_hex(8), datetime.now(timezone.utc), details)
+        self.users[email] = User(secrets.token_hex(8), datetime.now(UTC), details)
         return self.users[email]
 
     @command

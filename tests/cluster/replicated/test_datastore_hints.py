@@ -1,7 +1,5 @@
 """The refusal of an edited class mentions `Datastore` if one would have started."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

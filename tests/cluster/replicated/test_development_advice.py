@@ -1,7 +1,5 @@
 """A node that rejects an edited class says that a developer can delete the data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

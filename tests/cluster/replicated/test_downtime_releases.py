@@ -1,7 +1,5 @@
 """An unmarked edit needs all nodes to stop, because nodes compare their release with the cluster's at every start."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """With default settings, an edited command never applies an acknowledged call again (S29, changed code)."""
 
-from __future__ import annotations
-
 import copy
 import json
 import pickle

@@ -1,7 +1,5 @@
 """Every place for an addition, called by every kind of caller, before and after its version is active."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -5,8 +5,6 @@ with a model. A correctly marked release is never rejected.
 In between, harmful releases get past the analysis. They must leave the majority's data right.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

@@ -1,7 +1,5 @@
 """A new cluster of a class whose version is not the first."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -4,7 +4,7 @@ import asyncio
 import json
 import random
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -102,7 +102,7 @@ async def test_the_deepest_value_is_restored_compared_and_counted(tmp_path, inne
 
 async def test_other_values_are_rejected_by_the_caller_the_node_and_snapshots(tmp_path):
     async with one_node(tmp_path, Documents()) as raft:
-        for wrong in ([b"x"], {1: 2}, datetime.now(timezone.utc), nested(65)):
+        for wrong in ([b"x"], {1: 2}, datetime.now(UTC), nested(65)):
             with pytest.raises(InvalidArgument, match=r"Json cannot hold|must be strings|more than 64 levels"):
                 await raft.call(Documents.put, "a", wrong)
             with pytest.raises(Refused, match=r"Json cannot hold|must be strings|more than 64 levels"):

@@ -1,7 +1,5 @@
 """The leader rejects a command that a node cannot afford, before it is logged or decoded."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

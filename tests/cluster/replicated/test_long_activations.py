@@ -1,7 +1,5 @@
 """What happens to a node in the middle of an activation (S49, activations)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 A new node can store entries before it has written that file, so a kill can leave such a directory.
 """
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any

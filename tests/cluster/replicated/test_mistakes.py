@@ -1,7 +1,5 @@
 """A node shows a class's mistakes in its log and its status, and keeps working."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A restore frees the state that it replaces."""
 
-from __future__ import annotations
-
 import gc
 import os
 import tracemalloc

@@ -1,7 +1,5 @@
 """Calls of state machines that are classes, as anybody may send them: they stop no node, and come to the same on all."""
 
-from __future__ import annotations
-
 import datetime
 import random
 import uuid

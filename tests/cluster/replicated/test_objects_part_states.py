@@ -1,7 +1,5 @@
 """The state of a class that is made of parts: its definition, its snapshots, and its versions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

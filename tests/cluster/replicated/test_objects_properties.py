@@ -3,8 +3,6 @@
 The examples are the same in every run. `PROPERTY_EXAMPLES=20000` tries that many random ones for each test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -1,8 +1,6 @@
 """Versions of a state machine that is a class: a deploy changes nothing until somebody says so, and
 every node changes at the same entry of the log."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

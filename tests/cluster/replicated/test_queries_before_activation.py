@@ -1,7 +1,5 @@
 """Queries that read a field which a pending activation has yet to fill in."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

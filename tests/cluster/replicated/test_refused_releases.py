@@ -1,7 +1,5 @@
 """`changed_code="refuse"`, `accept_code`, and the checks before an activation, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

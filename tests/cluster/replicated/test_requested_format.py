@@ -1,7 +1,5 @@
 """A store requests only the library formats that change it."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The size of a class's state, the marks for freeing space, and the default quota."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftify_ffi._replicated.size import estimate

@@ -1,7 +1,5 @@
 """Times in the state keep their zones across snapshots."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """After a change a node asks itself for those watched answers that may be others now, and for no more of them. No
 change is left out."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Commands that the tasks of one program send to an `SqliteStore` at the same time, and that go as one (`raftify_ffi/_sql/client/calls.py`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftify_ffi import RaftServiceClient, Refused

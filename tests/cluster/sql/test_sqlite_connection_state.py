@@ -1,7 +1,5 @@
 """`changes()` and `last_insert_rowid()` have the values of `sqlite3` on every node, and `EXPLAIN` works in any call."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A planned change of leader lets the open transaction finish, even if it could not be replayed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

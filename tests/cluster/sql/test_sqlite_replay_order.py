@@ -1,7 +1,5 @@
 """After a change of leader, the interrupted transaction goes before the writers that were waiting for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """The outcome of an SQL command does not depend on restarts, restores, batches or anything a connection has cached."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which requests an SQL transaction sends, and which of them wait for a majority."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

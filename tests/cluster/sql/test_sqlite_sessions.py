@@ -1,7 +1,5 @@
 """Read transactions and cancelled queries, as the DB-API module and the shell use them."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The checks that each member makes before SQL switches from statements to pages."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

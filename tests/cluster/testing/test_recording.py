@@ -1,7 +1,5 @@
 """A recording of a directory has exactly the state and commands that its node's store received."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Restores an archive to a cluster of one node, and runs that node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 A write takes effect only if it is the next one, so a test can repeat it until it knows the outcome.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple

@@ -1,7 +1,5 @@
 """Observes and closes the blocking clients that adapters open."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Helpers that the `test_blocking_commands.py` files share."""
 
-from __future__ import annotations
-
 from raftify_ffi import Refused, Replicated, command
 
 

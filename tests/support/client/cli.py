@@ -1,7 +1,5 @@
 """Helpers that the `test_cli.py` files share."""
 
-from __future__ import annotations
-
 DECODER = """
 import json
 import os

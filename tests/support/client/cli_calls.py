@@ -1,7 +1,5 @@
 """Helpers that the `test_cli_calls.py` files share."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Helpers that the `test_kit_cli_data.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A cluster whose machines are replaced one by one, each by a node with a new id and a new address."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Helpers that the `test_queries.py` files share."""
 
-from __future__ import annotations
-
 import sys
 
 from raftify_ffi import (

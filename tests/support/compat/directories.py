@@ -6,8 +6,6 @@ voters and a learner, one of them with LMDB, each with its directory. `expected.
 that was acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

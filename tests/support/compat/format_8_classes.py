@@ -4,8 +4,6 @@ Run `python -m support.compat.format_8_classes` in `tests/`, with that release i
 is killed without a snapshot, a backup if it can take one, and a JSON file with the outcomes of its calls and its state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

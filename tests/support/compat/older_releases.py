@@ -1,7 +1,5 @@
 """Runs programs on the releases that `make test-older` builds."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

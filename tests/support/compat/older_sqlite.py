@@ -1,7 +1,5 @@
 """Records a log of statements with this process's SQLite: `python -m support.compat.older_sqlite`, in `tests`."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import tempfile

@@ -3,8 +3,6 @@
 To record a release, run this file with that release on the path, and save its output as `data/pickles/COMMIT.txt`.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import importlib

@@ -7,8 +7,6 @@ package:
     python tests/support/compat/raftify_py.py > tests/data/raftify-py/0.1.67.json
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Helpers that the `test_compat.py` files share."""
 
-from __future__ import annotations
-
 import errno
 
 from raftify_ffi.compat import (

@@ -1,7 +1,5 @@
 """Checks the kit and SQL data that release 0.2.0 recorded. The data of later releases includes it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Checks the kit data that release 0.3.0 recorded. The data of later releases includes it."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Its names, fields and command bodies are part of the recording. Do not change them.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 from datetime import date, datetime, time, timedelta

@@ -4,8 +4,6 @@ Each cluster was killed with a snapshot and further entries in its logs. The JSO
 answers, in the form of `typed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import enum

@@ -4,8 +4,6 @@ The order of every dict counts. To record a release, run `python -m support.comp
 with that release and its version of `Replica`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random

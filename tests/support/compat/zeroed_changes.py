@@ -4,8 +4,6 @@ Run `python -m support.compat.zeroed_changes` in `tests/`, with that release ins
 stopped, and a log with the leader's results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

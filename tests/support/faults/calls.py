@@ -1,7 +1,5 @@
 """Helpers that the `test_faults_calls.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 `programs/fault_node.py` is the other end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools
@@ -239,7 +237,7 @@ class Cluster:
 
         try:
             await asyncio.wait_for(reached(), TIMEOUT)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             failures = [write.failure for write in self.history.writes.values() if write.failure]
             raise AssertionError(f"the cluster makes no progress; last failures: {failures[-6:]}") from None
 

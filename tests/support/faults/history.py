@@ -6,8 +6,6 @@ and every answer can be checked against it. Times are `time.monotonic()`, which 
 processes of a machine.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

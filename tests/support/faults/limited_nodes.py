@@ -1,7 +1,5 @@
 """Node processes with the memory limit and the volume of a container, on Linux."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """An ext4 file system in an image file, whose power a test can cut."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

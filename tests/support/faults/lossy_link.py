@@ -1,7 +1,5 @@
 """A counter behind a connection that loses answers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

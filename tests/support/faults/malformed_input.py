@@ -1,7 +1,5 @@
 """Random plain data, the same for each seed: input that a decoder may get from any sender."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A relay in front of a node that can reset a client's connections, and leaves those between nodes alone."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Three members that are started anew with other programs, while clients go on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Relays for `raft_cluster` that can make a node silent, also for its clients."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A cluster of small nodes with a well-behaved client, and what an operator does to it."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

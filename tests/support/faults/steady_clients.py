@@ -1,7 +1,5 @@
 """Well-behaved clients of the kit and of SQL. Each keeps a model of its acknowledged writes."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,13 +1,11 @@
 """The back end for nodes in the test's event loop: the public `Cluster`, with the profile, and steps that settle."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from raftify_ffi import Config, Raft, Status
 from raftify_ffi.testing import Cluster, Node
@@ -17,10 +15,8 @@ from . import reports
 from .profile import quick_config
 from .settled import Settling
 
-S = TypeVar("S")
 
-
-async def wait_settled(rafts: Sequence[Raft[S]], timeout: float = TIMEOUT) -> Raft[S]:
+async def wait_settled[S](rafts: Sequence[Raft[S]], timeout: float = TIMEOUT) -> Raft[S]:
     """Waits until the nodes that a test has built itself are settled, and returns the leader. It skips closed nodes."""
     leader = await _poll(Settling(timeout), lambda: [raft.status for raft in rafts if not raft.is_finished()])
     return next(raft for raft in rafts if raft.node_id == leader.node_id and not raft.is_finished())
@@ -32,7 +28,7 @@ async def _poll(settling: Settling, statuses: Callable[[], list[Status]]) -> Sta
     return settling.leader
 
 
-class LoopNode(Node[S]):
+class LoopNode[S](Node[S]):
     """A node whose steps return a settled cluster, unless `settle` is false or no majority is left."""
 
     _cluster: LoopCluster[S]
@@ -78,7 +74,7 @@ class LoopNode(Node[S]):
             await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(listen(address), links._loop))
 
 
-class LoopCluster(Cluster[S]):
+class LoopCluster[S](Cluster[S]):
     """Takes the arguments of `Cluster`. With `settle=False`, entering it waits only for a leader."""
 
     def __init__(

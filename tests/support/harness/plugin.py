@@ -3,8 +3,6 @@
 It adds the nodes' statuses and the processes' output to every failure, and gives clients the profile's deadline.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The back end for nodes in processes. Its methods block, so an async test under load calls them in a thread."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Mapping
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 A test of a timeout passes its own value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

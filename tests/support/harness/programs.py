@@ -1,7 +1,5 @@
 """The programs that the nodes of a `ProcessCluster` run."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs plain `Raft` objects in the test's event loop. Unlike a `LoopCluster`, they have no relays between them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path

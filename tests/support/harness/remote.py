@@ -1,7 +1,5 @@
 """Observes nodes through their ports, so it works for any program, language and release."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """The nodes' statuses, which `plugin.py` adds to the report of a failed test."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from raftify_ffi import Status

@@ -3,8 +3,6 @@
 All running members name the same running leader, are connected to each other, and have applied its commit index.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The cells of the matrix. In each, the commands take less than half of the cluster's time."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

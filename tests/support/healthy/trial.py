@@ -1,7 +1,5 @@
 """Runs one cell of the matrix on three processes, and records what its clients and an operator see."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Stand-ins for the base images of deploy/Dockerfile, so that a build needs no image registry."""
 
-from __future__ import annotations
-
 import ast
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Builds and runs images with buildah, in a chroot, so that no container engine is needed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

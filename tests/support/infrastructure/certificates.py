@@ -1,9 +1,7 @@
 """Certificates for tests: a CA and the certificates that it signs, as files."""
 
-from __future__ import annotations
-
 import os
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -41,7 +39,7 @@ class Authority:
 
     def issue_spiffe(self, name: str, spiffe_id: str) -> TlsConfig:
         """Issues a certificate for 127.0.0.1 that has no subject, and whose only URI is `spiffe_id`."""
-        tls, now = self.issue(name), datetime.now(timezone.utc)
+        tls, now = self.issue(name), datetime.now(UTC)
         plain = x509.load_pem_x509_certificate(Path(tls.cert).read_bytes())
         names = [x509.UniformResourceIdentifier(spiffe_id), x509.IPAddress(ip_address("127.0.0.1"))]
         builder = x509.CertificateBuilder(

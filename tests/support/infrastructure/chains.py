@@ -1,11 +1,9 @@
 """Certificate chains whose every field a test can choose."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -48,7 +46,7 @@ def issue(
     """Without an issuer, the certificate is self-signed. `days` are the start and the end of its validity, from now."""
     key = key or ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)]) if isinstance(name, str) else name
-    start, end = (datetime.now(timezone.utc) + timedelta(offset) for offset in days)
+    start, end = (datetime.now(UTC) + timedelta(offset) for offset in days)
     builder = (
         x509.CertificateBuilder()
         .issuer_name(issuer.certificate.subject if issuer else subject)

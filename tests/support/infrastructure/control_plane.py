@@ -1,7 +1,5 @@
 """Kubernetes' real API server and controller manager on loopback, with a stand-in for the scheduler and the kubelets."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import secrets

@@ -1,7 +1,5 @@
 """`DelayedLinks`: proxies on loopback that give every connection a round-trip time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

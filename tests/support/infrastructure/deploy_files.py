@@ -1,7 +1,5 @@
 """Runs what the files in deploy/ describe, as processes in network namespaces."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

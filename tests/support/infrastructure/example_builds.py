@@ -1,7 +1,5 @@
 """Builds the key-value store in each language, as its README says."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs the files in deploy/ in the built images, with the users and permissions that they ask for."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `make install` leaves, for tests of programs in other languages."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs containers' commands without a container engine, on a private network of new Linux namespaces."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """A package index on loopback, like a company's mirror."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 import threading

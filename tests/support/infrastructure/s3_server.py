@@ -1,7 +1,5 @@
 """A real S3 server on loopback, for `deep` tests."""
 
-from __future__ import annotations
-
 import http.client
 import os
 from contextlib import closing

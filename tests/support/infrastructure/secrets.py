@@ -1,7 +1,5 @@
 """Secrets and tokens for tests, from the commands that users run."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Installs wheels into new environments."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

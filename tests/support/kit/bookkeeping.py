@@ -1,7 +1,5 @@
 """Helpers that the `test_kit_bookkeeping.py` files share."""
 
-from __future__ import annotations
-
 import random
 
 from raftify_ffi._node.classes.alarm_clock import internal_call

@@ -1,7 +1,5 @@
 """Helpers that the `test_kit_bursts.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -1,7 +1,5 @@
 """Helpers that the `test_kit_caches.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Runs Celery's workers and beat for `programs/celery_app.py`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

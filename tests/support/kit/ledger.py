@@ -1,7 +1,5 @@
 """Helpers that the `test_kit_ledger.py` files share."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 

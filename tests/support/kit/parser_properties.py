@@ -1,10 +1,8 @@
 """Helpers that the `test_parser_properties.py` files share."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
@@ -39,4 +37,4 @@ DAY = 86_400
 
 
 def utc(*date: int) -> float:
-    return datetime(*date, tzinfo=timezone.utc).timestamp()  # type: ignore[misc, arg-type]
+    return datetime(*date, tzinfo=UTC).timestamp()  # type: ignore[misc, arg-type]

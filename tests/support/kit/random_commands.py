@@ -1,7 +1,5 @@
 """Random commands of all the kit's parts, for a `Replica`."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from typing import Any

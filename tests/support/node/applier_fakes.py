@@ -1,7 +1,5 @@
 """Drives the applier without a node."""
 
-from __future__ import annotations
-
 import struct
 
 from raftify_ffi._ffi.library import ffi

@@ -1,7 +1,5 @@
 """Helpers that the `test_backups.py` files share."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

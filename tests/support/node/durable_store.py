@@ -1,7 +1,5 @@
 """Helpers that the `test_stores.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

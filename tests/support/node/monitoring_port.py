@@ -1,7 +1,5 @@
 """Helpers that the `test_monitoring_port.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

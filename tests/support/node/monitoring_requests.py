@@ -1,7 +1,5 @@
 """Requests to a node's monitoring port."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 

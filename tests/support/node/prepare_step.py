@@ -1,7 +1,5 @@
 """Helpers that the `test_prepare_step.py` files share."""
 
-from __future__ import annotations
-
 import json
 
 from raftify_ffi import (

@@ -1,7 +1,5 @@
 """Changes the secret of a cluster of `raftify_cli serve` while a client writes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Helpers that the `test_shutdown.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import warnings

@@ -1,7 +1,5 @@
 """Helpers that the `test_slow_queries.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,10 +1,7 @@
 """Keeps short deadlines and leases from failing a test on a loaded machine."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator
-from typing import TypeVar
 
 import pytest
 
@@ -13,8 +10,6 @@ from raftify_ffi.kit._leases import keeper
 from raftify_ffi.kit._limiters import waiters
 from raftify_ffi.kit._queues import consumer, jobs
 from support.polling import TIMEOUT
-
-E = TypeVar("E", bound=RaftError)
 
 
 def growing_timeouts(first: float = 0.2) -> Iterator[float]:
@@ -25,7 +20,9 @@ def growing_timeouts(first: float = 0.2) -> Iterator[float]:
     raise AssertionError("the step failed with every timeout")
 
 
-async def times_out(call: Callable[[float], Awaitable[object]], kind: type[E], match: str, first: float = 0.2) -> E:
+async def times_out[E: RaftError](
+    call: Callable[[float], Awaitable[object]], kind: type[E], match: str, first: float = 0.2
+) -> E:
     """Returns the error of `call(timeout)`, which must fail at any timeout.
 
     The reason for a timeout may arrive after a short deadline. So until the error has this type and message, the call is

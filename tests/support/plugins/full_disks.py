@@ -1,7 +1,5 @@
 """A pytest plugin with small file systems, and the fixture `filler`, which keeps them full."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 import subprocess

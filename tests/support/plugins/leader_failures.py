@@ -8,8 +8,6 @@ the keepalive pings, and default deadlines are longer than any test. So a call t
 at the deadline that the test has given it. A stopped process has no relay, so there the keepalive works as in production.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -5,8 +5,6 @@
 - `TEST_SEED_SECONDS` skips a test's remaining seeds once it has run for this long in one process.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ A test that does not apply (another platform, Python version or make target) use
 a tool. It stays a skip on a developer's machine and is a failure in CI.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Generator

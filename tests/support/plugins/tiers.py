@@ -4,8 +4,6 @@ It also marks the tests of the frozen SQL engine of release 0.2.0 as `statements
 `sql_statements`, or the parameter value "statements". The tests of recorded data in `compat/` stay in the gate.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from typing import Any

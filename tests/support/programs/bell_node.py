@@ -3,8 +3,6 @@
 bell_node.py ID PEERS SETTINGS CLASS_VERSION
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 burst_client.py ADDR plain|session FIRST_NUMBER
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

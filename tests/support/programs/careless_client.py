@@ -5,8 +5,6 @@ last one with the calls that it has made. `MANY` is the number of keys in one ca
 With an odd seed, it runs the actions concurrently.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
@@ -14,7 +12,7 @@ import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from raftify_ffi import RaftError, Refused, kit
@@ -93,7 +91,7 @@ class Careless:
                 if isinstance(result, AsyncIterator):
                     async for _ in result:
                         pass
-            except (kit.BeginAgain, kit.MessagesMissed):
+            except kit.BeginAgain, kit.MessagesMissed:
                 pass  # the feed or the subscriber has fallen behind, which is no rejection
             except RaftError as error:
                 self._report(method.__qualname__, error)
@@ -263,7 +261,7 @@ class Careless:
         # A timer needs room for its value twice. Its firings can then exceed the quota by one more job.
         await call(timers.every, NAME, 0.1, queue="fired", value=self.value(self.value_bytes // 3))
         await call(timers.cron, "cron", "* * * * *", queue="fired", value=self.value())
-        await call(timers.at, "at", datetime.now(timezone.utc) + timedelta(1), queue="fired", value=self.value())
+        await call(timers.at, "at", datetime.now(UTC) + timedelta(1), queue="fired", value=self.value())
         for _ in range(20):  # each job that is taken makes way for another
             await asyncio.sleep(0.1)
             if job := await call(self.shared.queue("fired").take, timeout=0):

@@ -4,8 +4,6 @@ Usage: careless_sql_client.py SEED URL QUOTA ACTION... It prints a JSON line for
 it has finished. It never keeps more than a fifth of the quota, so that other clients have room.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """A Celery application whose tasks record each run in the working directory."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

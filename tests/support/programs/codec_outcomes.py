@@ -5,8 +5,6 @@ It also runs on 0.6.0. With the same `PYTHONHASHSEED`, the output must not depen
 Usage: codec_outcomes.py basic | unions | FIRST_SEED COUNT
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import importlib.util

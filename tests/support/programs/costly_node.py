@@ -3,8 +3,6 @@
 A query blocks the event loop while the file `block-ID` exists.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

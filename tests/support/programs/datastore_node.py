@@ -4,7 +4,7 @@ import json
 import sys
 import time
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from uuid import UUID, uuid4
 
 from raftify_ffi import Config, Datastore, Refused, Table, Timed, command, query, run
@@ -29,7 +29,7 @@ class Tracker(Datastore, Timed):
         self.writes += 1
         if key in self.tickets:
             raise Refused(f"{key} exists", code="exists")
-        self.tickets[key] = Ticket(uuid4(), datetime.now(timezone.utc), self.raft.index, [note])
+        self.tickets[key] = Ticket(uuid4(), datetime.now(UTC), self.raft.index, [note])
         return self.tickets[key]
 
     @command
@@ -37,7 +37,7 @@ class Tracker(Datastore, Timed):
         self.writes += 1
         ticket = self.tickets[key]  # raftify: ignore[exception]
         ticket.notes.append(uuid4().hex)
-        ticket.changed = datetime.now(timezone.utc)
+        ticket.changed = datetime.now(UTC)
         return ticket
 
     @command

@@ -4,8 +4,6 @@ that the other side has closed is ended by it. All nodes are closed at once; say
 default_sigpipe.py LOG_DIR
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

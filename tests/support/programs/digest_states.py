@@ -3,8 +3,6 @@
 Usage: digest_states.py SEEDS RESTART_CHANCE
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import hashlib

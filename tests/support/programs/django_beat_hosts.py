@@ -5,7 +5,7 @@ It is a process of its own, because Django has global settings.
 
 import sys
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import django
 from celery import Celery
@@ -47,7 +47,7 @@ def ticks(*hosts):
     return dict(sent)
 
 
-now, hour = datetime.now(timezone.utc), timedelta(hours=1)
+now, hour = datetime.now(UTC), timedelta(hours=1)
 hourly = IntervalSchedule.objects.create(every=1, period="hours")
 PeriodicTask.objects.create(name="overdue", task="overdue", interval=hourly, last_run_at=now - 2 * hour)
 PeriodicTask.objects.create(name="ahead", task="ahead", interval=hourly, last_run_at=now + 24 * hour)

@@ -6,8 +6,6 @@ from which run, is in its table.
 durable_node.py DIRECTORY ADDRESS
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

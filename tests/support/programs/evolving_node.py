@@ -3,8 +3,6 @@
 evolving_node.py ID PEERS SETTINGS CLASS_VERSION
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -3,8 +3,6 @@
 For each line on its standard input, it makes a proposal and a read, and prints their outcomes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

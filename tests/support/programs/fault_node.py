@@ -6,8 +6,6 @@ A line in is `{"id":…, "do":…, …}`; its answer is `{"id":…, "ok":…}` o
 happens unasked is `{"event":…}`, what a writer or reader reports `{"report":…}`. Calls run side by side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -3,8 +3,6 @@
 forking_node.py DIRECTORY ADDRESS PEER
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -9,14 +9,11 @@ import enum
 import sys
 from dataclasses import dataclass
 from datetime import datetime, time, timedelta
-from typing import Generic, TypeVar
 from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from raftify_ffi import ApplyError, Config, RaftServiceClient, Replicated, Table, command, query, run
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -104,7 +101,7 @@ class Ticket(BaseModel):
     status: Status = "open"
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     model_config = ConfigDict(frozen=True)
     item: T
 

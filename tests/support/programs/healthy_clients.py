@@ -4,8 +4,6 @@ healthy_clients.py ADDRS CONDITION…   prints `ready`, writes from its first li
 healthy_clients.py ADDRS --die        sends writes, prints `sent`, and waits to be killed
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -3,8 +3,6 @@
 Its application carries out an activity once the file `ACTIVITY-ID` exists, and prints that it does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

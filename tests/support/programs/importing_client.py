@@ -3,8 +3,6 @@
 importing_client.py ADDR plain|session COUNT
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -10,8 +10,6 @@ job_node.py ID PEERS SETTINGS async|blocking
 | `slow-ID` | Takes as long for each command |
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

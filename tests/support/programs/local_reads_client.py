@@ -5,8 +5,6 @@
 Without a local node it only writes. Each write raises one counter, so its value orders all writes and reads.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -3,8 +3,6 @@
 Its state machine refuses the token of somebody who has lost the lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

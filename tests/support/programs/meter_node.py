@@ -1,7 +1,5 @@
 """A node whose class takes many models. Its last argument is the process's limit on memory, in MiB."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

@@ -3,7 +3,7 @@
 import json
 import sys
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Literal, NamedTuple
 
@@ -11,7 +11,7 @@ import msgspec
 
 from raftify_ffi import Config, Json, Replicated, command, query, run
 
-MOMENT = datetime(2024, 2, 29, 12, 0, 0, 123456, timezone.utc)
+MOMENT = datetime(2024, 2, 29, 12, 0, 0, 123456, UTC)
 UNSORTED = {"b": 0, "10": 0, "__proto__": 0, "2": 0}
 
 

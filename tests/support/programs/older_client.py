@@ -3,8 +3,6 @@
 older_client.py ADDRESS...
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

@@ -6,8 +6,6 @@ For each line of its standard input it waits until every kind of write has succe
 `progress`. At the end of its input it prints `results` and all acknowledged writes as JSON. Any error ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -3,8 +3,6 @@
 older_sql_node.py ID PEERS SETTINGS
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -6,11 +6,9 @@ With the URL of the ORM's cluster, it also checks what the data of release 0.3.0
 It runs in the folder of the recorded cluster, in a process of its own, because Django and Celery have global settings.
 """
 
-from __future__ import annotations
-
 import json
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -33,7 +31,7 @@ from support.compat.released import load, typed
 from support.polling import TIMEOUT, eventually
 
 URL, DATABASE_URL = sys.argv[1], next(iter(sys.argv[2:]), None)
-FAR = datetime(2055, 1, 2, 3, 4, 5, tzinfo=timezone.utc)
+FAR = datetime(2055, 1, 2, 3, 4, 5, tzinfo=UTC)
 STAGES = ("snapshot", "log")
 LONG_S = 9e8
 CACHED = {
@@ -41,7 +39,7 @@ CACHED = {
     "number": 41,
     "large": 2**70,
     "none": None,
-    "nested": {"a": [1, (2, Decimal("3.0"))], "at": datetime(2020, 1, 2, tzinfo=timezone.utc)},
+    "nested": {"a": [1, (2, Decimal("3.0"))], "at": datetime(2020, 1, 2, tzinfo=UTC)},
 }
 
 

@@ -1,7 +1,5 @@
 """A program that is just a node: `run_node.py ID NODES LOG_DIR`, with NODES as JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -5,8 +5,6 @@
 Lines on stdin: `set KEY VALUE` runs the README's local block; `get KEY` prints `got VALUE`; `close` closes the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

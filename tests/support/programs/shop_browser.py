@@ -1,7 +1,5 @@
 """A customer of the site in examples/django. As a program, it buys one item at HOST:PORT and prints the order's id."""
 
-from __future__ import annotations
-
 import re
 import sys
 from http.cookiejar import CookieJar

@@ -4,8 +4,6 @@
 sqlite_node.py DIRECTORY ADDRESS
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -4,8 +4,6 @@ writing (`stopped`), `dump` prints `all [KEYS]`.
 writing_node.py NODE_ID LOG_DIR PEERS_JSON LOG_ENGINE
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

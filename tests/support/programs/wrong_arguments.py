@@ -6,8 +6,6 @@ of something else, and a freed handle. What the functions take is read from the 
 Prints each call before it is made: after a crash the last line names it. The last line of a good run is "refused: " and their number.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

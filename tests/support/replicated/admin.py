@@ -1,7 +1,5 @@
 """Connects a `TableAdmin` to machines that have no node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import msgpack

@@ -1,7 +1,5 @@
 """An atomic class whose command follows a generated script, and a model of it that copies plain dicts."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import UserDict

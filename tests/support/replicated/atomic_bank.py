@@ -1,7 +1,5 @@
 """The source of an atomic class, the edits that tests make to it, and helpers that run it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftify_ffi import Timed

@@ -1,7 +1,5 @@
 """A `Replica` that looks for mistakes in its class, as a node does."""
 
-from __future__ import annotations
-
 from raftify_ffi._checks.mistakes.finder import MistakeFinder
 from raftify_ffi._replicated.machine.machine import Machine
 

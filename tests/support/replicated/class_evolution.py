@@ -1,7 +1,5 @@
 """Helpers that the `test_class_evolution.py` files share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from raftify_ffi import Replicated, command, query

@@ -1,7 +1,5 @@
 """Runs the releases of a program with one node, which ends without a snapshot."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 What release 7 adds has a name such as `field7`, and the default 7.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 import textwrap

@@ -1,7 +1,5 @@
 """Defines releases of one datastore from source text, so that a test can show each edit."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from itertools import count

@@ -1,7 +1,5 @@
 """Builds the releases of a datastore from source, and applies the advice of their errors."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import sys

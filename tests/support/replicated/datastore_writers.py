@@ -1,7 +1,5 @@
 """Calls the releases of `datastore_edits.py`, and keeps a model of what they have acknowledged in plain dicts."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Drives a datastore as a leader and a follower do, without a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

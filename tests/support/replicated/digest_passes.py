@@ -1,7 +1,5 @@
 """Runs a pass of digests over several stores without a cluster, and compares them as the leader does (S25)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import zip_longest
 

@@ -1,7 +1,5 @@
 """Generates a state and an activation from a seed, and describes what that does. It also runs on 0.6.0."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import sys

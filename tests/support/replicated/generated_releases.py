@@ -1,7 +1,5 @@
 """Generates the releases of a shop from the edits that real applications make, and models them in plain Python."""
 
-from __future__ import annotations
-
 import copy
 import random
 from dataclasses import dataclass, field

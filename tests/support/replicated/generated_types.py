@@ -1,7 +1,5 @@
 """Hypothesis strategies for the field types of `Replicated` classes, and for values of those types."""
 
-from __future__ import annotations
-
 import collections
 import copy
 import dataclasses

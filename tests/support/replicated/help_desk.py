@@ -1,7 +1,5 @@
 """The classes and the helpers that the tests of `raftify_cli table` share."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Helpers that the `test_large_commands.py` files share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import msgpack

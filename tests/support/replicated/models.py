@@ -1,7 +1,5 @@
 """Helpers for the tests of pydantic models."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers that the `test_objects_compatibility.py` files share."""
 
-from __future__ import annotations
-
 import pydantic
 
 from raftify_ffi import Replicated, command

@@ -1,7 +1,5 @@
 """Helpers that the `test_objects_format.py` files share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import ModuleType
 from typing import Any

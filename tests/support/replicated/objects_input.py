@@ -1,7 +1,5 @@
 """Helpers that the `test_objects_input.py` files share."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import decimal

@@ -1,7 +1,5 @@
 """Helpers that the `test_objects_part_states.py` files share."""
 
-from __future__ import annotations
-
 from raftify_ffi import (
     Replicated,
     command,

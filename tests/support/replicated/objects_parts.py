@@ -1,7 +1,5 @@
 """Helpers that the `test_objects_parts.py` files share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from support.state_machines.classes_with_parts import Account, Lock, Shelf

@@ -1,7 +1,5 @@
 """Generates releases of a till from all combinations of a few edits. `data/verdicts.json` judges each pair."""
 
-from __future__ import annotations
-
 import itertools
 
 _PROGRAM = """

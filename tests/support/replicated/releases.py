@@ -1,7 +1,5 @@
 """Loads the releases of an application from source text."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable, Iterator

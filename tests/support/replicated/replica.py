@@ -1,7 +1,5 @@
 """Drives a `Replicated` class as a node does, without a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 

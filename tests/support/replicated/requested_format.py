@@ -1,7 +1,5 @@
 """Helpers that the `test_requested_format.py` files share."""
 
-from __future__ import annotations
-
 from raftify_ffi import Replicated, command
 from raftify_ffi._replicated.definition.format_markers import changed_in
 from raftify_ffi._replicated.formats import NEWEST_FORMAT

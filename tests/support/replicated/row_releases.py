@@ -1,7 +1,5 @@
 """Runs functions as commands on the releases of one datastore, which take turns at leading."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Unlike Hypothesis, whose examples depend on the imported source, a seed gives th
 every release. Only the public API is used here.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import enum
@@ -15,7 +13,7 @@ import random
 import types
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Any, ClassVar, Generic, Literal, NamedTuple, TypedDict, TypeVar, Union
 from uuid import UUID
@@ -81,7 +79,7 @@ class Values:
 def _is_hashable(value: Any) -> bool:
     try:
         hash(value)
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         return False
     return True
 
@@ -149,7 +147,7 @@ def _json(values: Values) -> Any:
     return rng.choice([None, True, 1, 1.0, "text", "", 2**64])
 
 
-_UTC = timezone.utc
+_UTC = UTC
 _ZONES = (None, None, _UTC, _UTC, _UTC, timezone(timedelta(minutes=345)), timezone(timedelta(0), "GMT"))
 _TIMES = [time(1, 2, 3, 4, zone) for zone in _ZONES] + [time(1, fold=1)]
 _DATETIMES = [datetime.combine(day, one) for day in (date(1969, 7, 20), date.min) for one in _TIMES]

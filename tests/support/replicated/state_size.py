@@ -1,7 +1,5 @@
 """Helpers that the `test_state_size.py` files share."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftify_ffi import Replicated, command

@@ -1,7 +1,5 @@
 """Helpers that the `test_table.py` files share."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Two releases of a class. The second adds indexes, which its activation fills in."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from raftify_ffi import Replicated, Since, Table, command, on_activation, query

@@ -1,7 +1,5 @@
 """Helpers that the `test_time_zones.py` files share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Compares the states of a cluster's nodes, whatever elections and pauses get in the way."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

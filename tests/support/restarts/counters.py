@@ -1,7 +1,5 @@
 """An `Increment` for each state machine, which uses only the calls that its program offers."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import socket

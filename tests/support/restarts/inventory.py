@@ -3,8 +3,6 @@
 `tests/repo/test_restart_inventory.py` fails if it finds one that is missing here.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from . import counters

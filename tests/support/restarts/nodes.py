@@ -1,7 +1,5 @@
 """Nodes that are called only through `raftify_cli`, so they can be in any language or network."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

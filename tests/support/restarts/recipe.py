@@ -1,7 +1,5 @@
 """Reads a page's programs and commands, and runs them with free ports."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The restarts that every cluster must survive."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The environment of the Python processes that tests start."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs `raftify_cli` and reads its output."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import logging

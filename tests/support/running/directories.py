@@ -1,7 +1,5 @@
 """Copies the directories of running nodes."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Reads the code blocks of the documentation, and runs them with free ports."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the example key-value stores as clusters."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """Runs the service in examples/fastapi, as its README starts it."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """The code blocks of the pages for operators: Deploy, Maintain, and their sections in the limits and the recipes."""
 
-from __future__ import annotations
-
 from support.locations import ROOT
 from support.running.doc_examples import blocks, blocks_of
 

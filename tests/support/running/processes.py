@@ -1,7 +1,5 @@
 """Helpers for tests that run real programs: ports, and processes whose output is read line by line."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import select

@@ -1,7 +1,5 @@
 """Turns source text into a module."""
 
-from __future__ import annotations
-
 import importlib.util
 from pathlib import Path
 from types import ModuleType

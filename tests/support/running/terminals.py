@@ -1,7 +1,5 @@
 """Runs commands in a pseudo-terminal."""
 
-from __future__ import annotations
-
 import os
 import pty
 import re

@@ -1,7 +1,5 @@
 """Runs SQL's `WriteLock` alone, with generated clients, links and stalls on a simulated clock."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_batching.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Helpers for clusters of `SqliteStore`."""
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_connection_state.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Opens the database file of a node that runs in the test's process."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from pathlib import Path

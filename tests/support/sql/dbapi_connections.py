@@ -1,7 +1,5 @@
 """Helpers for tests that use DB-API connections."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

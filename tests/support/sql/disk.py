@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_disk.py` files share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"

@@ -1,7 +1,5 @@
 """Connections of Django's database backend, in the test's own process."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """One blocking interface to each way in which an application runs SQL transactions."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable, Iterator

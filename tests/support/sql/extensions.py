@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_extensions.py` files share."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -3,8 +3,6 @@
 All times are those of `time.monotonic`, which the processes of a machine share.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Helpers that the `test_local_reads.py` files share."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_native.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

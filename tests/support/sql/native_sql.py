@@ -1,7 +1,5 @@
 """Drives the bundled SQLite without a node."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

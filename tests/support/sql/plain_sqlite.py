@@ -3,8 +3,6 @@
 It is compiled from the source that Cargo has downloaded, so it follows every upgrade. The result is kept in `target/`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_replay.py` files share."""
 
-from __future__ import annotations
-
 NEVER_S = 3600.0
 SCHEMA = """
 CREATE TABLE t (id INTEGER PRIMARY KEY, v);

@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_results.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

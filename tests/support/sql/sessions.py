@@ -1,7 +1,5 @@
 """Helpers that the `test_sqlite_sessions.py` files share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

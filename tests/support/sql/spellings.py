@@ -1,7 +1,5 @@
 """Generates the spellings that SQLite accepts for its transaction control statements."""
 
-from __future__ import annotations
-
 import random
 
 _GAPS = [" ", " ", "\t", "\r\n", "\f", "/**/", " /* ; COMMIT */ ", "-- ROLLBACK\n", " \ufeff"]

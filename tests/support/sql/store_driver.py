@@ -1,7 +1,5 @@
 """Drives an `SqliteStore` as a node does, without a cluster."""
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 from collections.abc import AsyncIterator

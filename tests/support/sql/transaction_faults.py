@@ -1,7 +1,5 @@
 """Three SQL nodes on a thread of their own, and faults that strike at a chosen request of a client's transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random
@@ -10,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from raftify_ffi import ConnectionFailed, RaftError
 from raftify_ffi._client.client_caller import ClientCaller
@@ -19,8 +17,6 @@ from raftify_ffi.kit import SqliteStore
 from support.harness import LoopCluster, url_of
 from support.plugins.leader_failures import Failure
 from support.polling import until
-
-T = TypeVar("T")
 
 #: Elections are slow, so they are rare.
 _CLUSTER_FAULTS = ["transfer", "kill", "silence", "partition", *["idle timeout"] * 8]
@@ -36,7 +32,7 @@ class Nodes:
             lambda node_id: SqliteStore(directory / f"{node_id}.db", idle_timeout=600), directory, drain_timeout=0.01
         )
 
-    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def start[T](self, work: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     @property

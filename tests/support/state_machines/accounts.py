@@ -1,7 +1,5 @@
 """A replicated class that several tests use."""
 
-from __future__ import annotations
-
 from raftify_ffi import (
     Refused,
     Replicated,

@@ -1,7 +1,5 @@
 """The class that the blocking client's tests share with their child processes."""
 
-from __future__ import annotations
-
 from raftify_ffi import (
     Refused,
     Replicated,

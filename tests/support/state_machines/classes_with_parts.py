@@ -1,9 +1,6 @@
 """Classes that are made of parts, for tests."""
 
-from __future__ import annotations
-
 import dataclasses
-from typing import Generic, TypeVar
 
 from raftify_ffi import Refused, Replicated, command, query
 
@@ -71,10 +68,7 @@ class Shelf(Replicated):
         return len(self.items)
 
 
-V = TypeVar("V")
-
-
-class Table(Replicated, Generic[V]):
+class Table[V](Replicated):
     """A dict of any values. A class that derives from it says which."""
 
     values: dict[str, V]

@@ -1,7 +1,5 @@
 """Generates two versions of a class. The second adds `extra` in every place and every kind of record that allows it."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """A byte store whose commands take as long as they say, and leave the event loop free."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

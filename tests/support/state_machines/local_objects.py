@@ -2,18 +2,16 @@
 
 import math
 from datetime import datetime
-from typing import Generic, TypeVar
 from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from raftify_ffi import InvalidArgument, Table, Timed, command
 
-T = TypeVar("T")
 BERLIN = datetime(2027, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     model_config = ConfigDict(frozen=True)
     item: T
 

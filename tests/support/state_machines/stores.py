@@ -1,7 +1,5 @@
 """State machines for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import errno

@@ -1,8 +1,6 @@
 """Snapshots that fail, or that a close overtakes: no code of the store goes on running, and the
 process lives."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Archives a cluster while things fail, restores it to random indexes and times, and compares each state with a model."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,8 +1,6 @@
 """Event loops, threads, forks and exits: a node's home loop ends, other loops make calls, and
 nothing hangs or aborts."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

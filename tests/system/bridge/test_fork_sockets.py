@@ -1,8 +1,6 @@
 """A forked child keeps no socket of its parent alive. As soon as the parent has closed, the port is
 free and peers see the end of their connections."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """No wrong argument of the C ABI crashes a program: each is refused."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """raftify_cli: its output, the stream of that output, and its exit code, where nothing runs, for a
 directory, and for a running node."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

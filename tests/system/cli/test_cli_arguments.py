@@ -1,7 +1,5 @@
 """Command lines in which an option or `-` could be taken for data."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty

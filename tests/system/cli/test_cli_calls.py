@@ -1,7 +1,5 @@
 """`raftify_cli call`, `query` and `watch`: the methods of a class by their names, with arguments as they were typed."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

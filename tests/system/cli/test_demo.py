@@ -1,7 +1,5 @@
 """Tests `raftify_cli demo` as a user would: the page and its buttons, real process kills, and shutdown."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os
@@ -91,7 +89,7 @@ def runs(pid: int) -> bool:
         os.kill(pid, 0)
         state = Path(f"/proc/{pid}/stat")
         return not Path("/proc/self").exists() or state.read_text().rpartition(")")[2].split()[0] != "Z"
-    except (ProcessLookupError, FileNotFoundError):
+    except ProcessLookupError, FileNotFoundError:
         return False
 
 

@@ -1,7 +1,5 @@
 """`raftify_cli serve`, `lock` and `elect`, as their users type them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

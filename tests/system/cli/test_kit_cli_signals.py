@@ -1,7 +1,5 @@
 """Signals sent to `raftify_cli lock`, `elect` and `queue work`."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps that a script starts under `raftify_cli lock`, `elect` and `queue work`."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

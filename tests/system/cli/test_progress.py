@@ -1,7 +1,5 @@
 """The progress of backup, restore and verification."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

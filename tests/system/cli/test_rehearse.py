@@ -1,8 +1,6 @@
 """`raftify_cli rehearse`: the log of a real directory, applied by a program that is to be
 deployed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """`rehearse` without a directory, and with logs that span class versions."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

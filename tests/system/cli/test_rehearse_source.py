@@ -1,7 +1,5 @@
 """`rehearse` lists the edits of the source, and gives each release its own modules."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

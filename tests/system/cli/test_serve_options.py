@@ -1,7 +1,5 @@
 """The sources of the options of `serve`, its id from the host name, and its log. Also `dict watch`."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

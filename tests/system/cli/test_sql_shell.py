@@ -1,7 +1,5 @@
 """`raftify_cli serve --sql`, the SQL shell, dumps and imports."""
 
-from __future__ import annotations
-
 import asyncio
 import bz2
 import gzip

@@ -1,7 +1,5 @@
 """`raftify_cli table` in a terminal, in a pipe, and under signals."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

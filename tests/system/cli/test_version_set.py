@@ -1,7 +1,5 @@
 """`version set` with a migration that takes long, or that needs too much memory."""
 
-from __future__ import annotations
-
 import re
 import sys
 from functools import partial

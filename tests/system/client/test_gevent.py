@@ -1,7 +1,5 @@
 """The blocking clients and adapters in a process that gevent has patched. `programs/gevent_client.py` has the checks."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Dozens of client processes at once are answered alike. `make bench-stress BENCH="--full clients"`
 runs a thousand."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

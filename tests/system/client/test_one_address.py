@@ -1,7 +1,5 @@
 """A client that is given the address of one member finds the others by itself."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 """`RaftServiceClient.connect(…, session=True)`: a proposal is applied once, however often it has to
 be sent, and is answered with the result of that one time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

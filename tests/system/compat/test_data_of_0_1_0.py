@@ -1,7 +1,5 @@
 """Kit, class and SQL clusters that release 0.1.0 wrote open with every value intact, and keep working."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

@@ -3,8 +3,6 @@
 Names start with a stage: `snapshot` for values in the snapshots, and `log` for values that only the logs have.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The data that the adapters of release 0.3.0 wrote opens with every value intact."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

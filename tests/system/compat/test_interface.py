@@ -1,8 +1,6 @@
 """Programs that were written for a recorded commit keep working: no name that they use has gone or
 changed its meaning."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

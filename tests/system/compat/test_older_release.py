@@ -3,8 +3,6 @@
 `make test-older` builds those releases from the repository's history. Elsewhere these tests are skipped.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """A class whose results have gained fields runs beside release 0.2.0, which hashes that version differently."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

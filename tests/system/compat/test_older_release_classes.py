@@ -1,7 +1,5 @@
 """A class with a marked `on_alarm` and a part runs unchanged beside release 0.5.0."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node is copied and moved in a cluster that has members of older releases. 0.7.0 makes no probes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -3,8 +3,6 @@
 `STABLE_LEADER_SECONDS` sets for how long the leader must withstand the load. It takes about 10 to overload it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

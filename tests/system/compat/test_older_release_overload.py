@@ -1,7 +1,5 @@
 """Overload beside a follower, a leader or a client of release 0.6.0, which `make test-older` builds."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

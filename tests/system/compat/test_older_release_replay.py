@@ -1,7 +1,5 @@
 """The check of a replay, in a directory that 0.6.0 uses too. `make test-older` builds that release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Results between this release and 0.3.0, which has no batches. `make test-older` builds that release."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

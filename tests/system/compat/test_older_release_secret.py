@@ -1,7 +1,5 @@
 """A plaintext cluster of 0.9.0 is upgraded and gets a secret in the same restarts, while clients write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,10 +1,8 @@
 """One cluster whose nodes have the oldest and the newest pydantic. `make deep-oldest` runs this."""
 
-from __future__ import annotations
-
 import os
 import sys
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pydantic
@@ -40,7 +38,7 @@ def test_nodes_with_the_oldest_and_the_newest_pydantic_agree(tmp_path: Path) -> 
                 cluster.transfer(node)
                 with node.connect() as client:
                     client.call(Shop.put, node.id + 10 * turn, order)
-                    client.call(Shop.create, 100 + node.id, datetime(2027, 1, 1, tzinfo=timezone.utc))
+                    client.call(Shop.create, 100 + node.id, datetime(2027, 1, 1, tzinfo=UTC))
                     assert described(client.call(Shop.both, 1)) == described((order, order))
 
             done = run_line(f"raftify_cli verify --timeout {TIMEOUT} {addrs[0]}", tmp_path)

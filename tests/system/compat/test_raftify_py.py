@@ -1,8 +1,6 @@
 """Programs of raftify-py's users move with the page "Coming from raftify-py" alone, and find
 everything that its compiled module had."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,8 +1,6 @@
 """Client programs of raftify-py 0.1.67 get answers from the nodes of this library. `make
 test-raftify-py` compiles raftify-py; where nobody has, these tests are skipped."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 from contextlib import ExitStack, suppress
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 from apscheduler.events import EVENT_JOB_SUBMITTED
@@ -30,7 +30,7 @@ DAY = timedelta(days=1)
 
 
 def now():
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 @pytest.fixture(scope="module", autouse=True)

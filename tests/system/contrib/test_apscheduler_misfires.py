@@ -4,7 +4,7 @@ import asyncio
 import pickle
 import queue
 from contextlib import ExitStack, asynccontextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
@@ -23,7 +23,7 @@ from support.polling import TIMEOUT, eventually, until
 
 pytestmark = [pytest.mark.xdist_group("apscheduler"), pytest.mark.hangs_after(600)]
 CALL = "support.programs.scheduled_jobs:call"
-UTC = timezone.utc
+UTC = UTC
 SECOND, MINUTE, HOUR, DAY = (timedelta(seconds=seconds) for seconds in (1, 60, 3600, 86400))
 #: Longer than any test, and shorter than the hour by which a run is clearly too late.
 TTL = 10 * MINUTE

@@ -1,7 +1,5 @@
 """The kombu transport, the result backend and the beat scheduler, called from the test's own process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -10,7 +8,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import suppress
 from copy import copy
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from types import ModuleType
 from typing import Any
 
@@ -370,7 +368,7 @@ async def test_one_task_completes_a_chord_wherever_its_workers_die(url: str, see
 @pytest.mark.parametrize("seed", SEEDS)
 def test_schedulers_with_skewed_clocks_send_each_tick_once(url: str, shared: kit.BlockingShared, seed: int) -> None:
     rng = random.Random(seed)
-    now = datetime(2030, 1, 1, 12, 0, 30, tzinfo=timezone.utc)
+    now = datetime(2030, 1, 1, 12, 0, 30, tzinfo=UTC)
 
     def start() -> Scheduler:
         skew = timedelta(seconds=rng.uniform(-20, 20))
@@ -395,7 +393,7 @@ class Hosts:
     """Beat hosts whose clocks advance together."""
 
     def __init__(self, url: str, shared: kit.BlockingShared) -> None:
-        self.url, self.shared, self.now = url, shared, datetime(2030, 1, 1, 12, 0, 30, tzinfo=timezone.utc)
+        self.url, self.shared, self.now = url, shared, datetime(2030, 1, 1, 12, 0, 30, tzinfo=UTC)
 
     def start(self, schedule: object, error: timedelta = timedelta(0), name: str = "shop") -> Scheduler:
         app = app_for(self.url, broker_connection_timeout=TIMEOUT)

@@ -1,7 +1,5 @@
 """Celery with real worker and beat processes, while they and the nodes are killed."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

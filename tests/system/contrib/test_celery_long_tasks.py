@@ -1,7 +1,5 @@
 """Tasks that hold the GIL, kill their worker or wait for a distant ETA, with real worker processes."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

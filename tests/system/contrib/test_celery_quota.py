@@ -1,7 +1,5 @@
 """Celery on a cluster that has reached its quota."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

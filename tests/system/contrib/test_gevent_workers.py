@@ -1,7 +1,5 @@
 """gunicorn's gevent workers and Celery's gevent pool, while the leader fails."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import signal

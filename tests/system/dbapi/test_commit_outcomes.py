@@ -3,8 +3,6 @@
 Generated transactions run through every driver on three nodes, and most of them meet a fault.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

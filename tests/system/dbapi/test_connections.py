@@ -1,7 +1,5 @@
 """The DB-API module, compared with `sqlite3`."""
 
-from __future__ import annotations
-
 import datetime
 import gc
 import os

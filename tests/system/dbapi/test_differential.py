@@ -3,8 +3,6 @@
 What the generators avoid is listed under "Differences from sqlite3" in docs/guides/sqlalchemy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import decimal

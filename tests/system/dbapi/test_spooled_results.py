@@ -1,7 +1,5 @@
 """Cursors and the CLI keep a large result in a temporary file."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

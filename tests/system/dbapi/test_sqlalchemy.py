@@ -1,7 +1,5 @@
 """The SQLAlchemy dialect, used as applications use it. `make test-integrations` runs SQLAlchemy's own suites."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

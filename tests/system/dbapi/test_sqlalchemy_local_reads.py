@@ -1,7 +1,5 @@
 """The guide's recipe, which makes each use of a pooled connection a read scope."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any

@@ -1,13 +1,11 @@
 """The files in deploy/, and the scripts of docs/operations/containers.md. deep-tests.md lists what is not tested."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
 import signal
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -177,7 +175,7 @@ def test_kubernetes_keeps_writes_through_restarts_a_lost_volume_and_a_restore(
     assert cluster.total() == total
 
     # The data is deleted by mistake.
-    before = datetime.now(timezone.utc).isoformat()
+    before = datetime.now(UTC).isoformat()
     app.output("raftify_cli", *(["sql", "DELETE FROM numbers"] if kind == "sql" else ["counter", "delete", "numbers"]))
 
     # The restore.

@@ -3,8 +3,6 @@
 Each machine has its own namespaces, and its own overlays of /etc, /opt and /var/lib, so the commands change nothing here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -12,7 +10,7 @@ import shlex
 import signal
 import sys
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from subprocess import CompletedProcess
 
@@ -189,7 +187,7 @@ def test_a_site_is_moved_loses_a_machine_and_is_restored(network: Network) -> No
     assert "3/3 voters up" in ann.run("raftify_cli health --timeout 60")
 
     # The orders are deleted by mistake.
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     ann.run("raftify_cli sql 'DELETE FROM shop_order'")
     assert bob.orders() == []
     ann.run(f"time='{before.isoformat()}'\n" + PAGE["restore"])

@@ -1,11 +1,9 @@
 """Builds deploy/Dockerfile, and runs it. docs/contributing/deep-tests.md lists what is not tested."""
 
-from __future__ import annotations
-
 import json
 import os
 import zipfile
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -115,7 +113,7 @@ def check_kubernetes(network: Network, buildah: Buildah) -> None:
     total = cluster.stop_writer(writer)
     check_numbers(cluster, total)
 
-    before_deletion = datetime.now(timezone.utc).isoformat()
+    before_deletion = datetime.now(UTC).isoformat()
     cluster.pods["raftify-0"].output("raftify_cli", "sql", "--timeout=60", "DELETE FROM numbers")
     archiver_pod.terminate(archiver)
     assert archiver.wait() == 0

@@ -1,7 +1,5 @@
 """Updates and scales the manifests with Kubernetes' real controllers, and makes an operator's mistakes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

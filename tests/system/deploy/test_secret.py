@@ -1,7 +1,5 @@
 """The README's counter on three hosts, with only new addresses and a secret, and the guide to secrets."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Compiles and runs the program of "Use it from C" against the library that the package has loaded."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

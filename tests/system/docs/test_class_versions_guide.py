@@ -1,7 +1,5 @@
 """Deploys each release of the hotel example (docs/guides/class-versions.md) to three processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 from contextlib import ExitStack

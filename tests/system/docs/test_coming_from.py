@@ -1,7 +1,5 @@
 """The table of docs/guides/coming-from.md: each line of code in it does what its row says."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """The clusters of docs/deploy.md and docs/guides/certificates.md, run as written, but on one machine and with free ports."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

@@ -1,12 +1,10 @@
 """The examples of docs/classes.md do what the page says, and `desk.py` goes through the edits of docs/versions.md."""
 
-from __future__ import annotations
-
 import signal
 import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -88,7 +86,7 @@ def test_the_indexes_find_rows_and_reject_a_duplicate(tmp_path: Path) -> None:
     assert (state.user("ann@example.org"), state.user("bob@example.org")) == (module.User("ann@example.org"), None)
 
     for number, (status, day) in enumerate([("open", 3), ("closed", 1), ("open", 2)]):
-        state.tickets[number] = module.Ticket(status, datetime(2030, 1, day, tzinfo=timezone.utc))
+        state.tickets[number] = module.Ticket(status, datetime(2030, 1, day, tzinfo=UTC))
     (number, ticket), following = state.oldest_open()
     assert (number, following[0]) == (2, 0)
 

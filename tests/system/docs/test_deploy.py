@@ -1,8 +1,6 @@
 """The deployment recipes in docs/operations/. What a machine can run alone is run as written, but with free ports;
 the rest is checked for its form, and against the other recipes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

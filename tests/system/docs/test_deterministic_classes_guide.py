@@ -1,7 +1,5 @@
 """The short examples of docs/guides/deterministic-classes.md do what their comments say."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import ModuleType

@@ -1,7 +1,5 @@
 """Runs the examples in docs/kit/ against `raftify_cli serve`, and the commands of `raftify_cli` for dicts and queues."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

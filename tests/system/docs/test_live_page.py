@@ -1,7 +1,5 @@
 """The web page of docs/guides/embedding-recipes.md that follows the state."""
 
-from __future__ import annotations
-
 import signal
 import urllib.request
 from pathlib import Path

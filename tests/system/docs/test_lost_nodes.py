@@ -3,8 +3,6 @@
 The pages show the loss of node 3. `tests/system/deploy` covers the procedure for Kubernetes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

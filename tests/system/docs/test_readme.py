@@ -5,8 +5,6 @@ A comment before a block says how to run it (`<!-- test: ... -->`). A block that
 how to run is a failure.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,8 +1,6 @@
 """The commands of docs/maintain.md for data, backups and recovery, run as written, but with free ports: on a cluster of
 processes that are stopped and killed."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Every program of the manual and the examples starts again with the same commands."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 from pathlib import Path

@@ -1,8 +1,6 @@
 """The state machines of docs/bytes-and-c.md, as written: each alone with a clock of the test, and in a
 node that is killed and comes back."""
 
-from __future__ import annotations
-
 import json
 import textwrap
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`make bench`: this library beside others that package registries offer."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs the commands in examples/celery/README.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

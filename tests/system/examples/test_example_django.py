@@ -1,7 +1,5 @@
 """Runs the site in examples/django, with its sessions, cache and tasks in one SQL cluster, while nodes are killed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,8 +1,6 @@
 """The programs that people copy, each as three processes on which nodes, workers and owners of locks are killed; and their
 state machines alone."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import importlib.util

@@ -1,7 +1,5 @@
 """The example cluster, used as by a user: real processes, HTTP, Ctrl-C, kill -9."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json
@@ -47,7 +45,7 @@ def fetch(
                 session.request(method, url, data=body, headers=given) as reply,
             ):
                 return reply.status, await reply.text()
-        except (aiohttp.ClientError, asyncio.TimeoutError) as error:
+        except (TimeoutError, aiohttp.ClientError) as error:
             return 0, repr(error)
 
     return asyncio.run(work())

@@ -1,8 +1,6 @@
 """The key-value store in each language: built as its README says against the installed library, run
 as three processes, and killed with kill -9."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The service in examples/fastapi, as its README starts it."""
 
-from __future__ import annotations
-
 import json
 import resource
 import signal
@@ -48,7 +46,7 @@ class Load:
     def _succeeds(self, node: int, method: str, path: str, body: object) -> bool:
         try:
             status, reply = self._service.request(node, method, path, body)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             self.stopped.wait(0.05)  # the process is down
             return False
         assert status in (200, 201, 202, 503, 504), reply

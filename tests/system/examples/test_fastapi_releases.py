@@ -1,7 +1,5 @@
 """The service in examples/fastapi goes through a week of edits under load. Each is deployed by restarts alone."""
 
-from __future__ import annotations
-
 import random
 import signal
 import threading
@@ -112,7 +110,7 @@ class Load:
         """Returns whether the outcome is certain, and the reply if the request has succeeded."""
         try:
             status, reply = self._service.request(node, method, path, body)
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False, None  # the process is down
         assert status in (200, 201, 202, 422, 503, 504), reply
         return status not in (202, 504), reply if status in (200, 201) else None

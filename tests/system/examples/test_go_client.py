@@ -1,7 +1,5 @@
 """The Go client and its example, built from the Python package as their README says."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

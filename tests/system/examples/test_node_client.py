@@ -1,7 +1,5 @@
 """The Node.js binding's shared queue, and the values of `call.js`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

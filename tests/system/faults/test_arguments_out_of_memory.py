@@ -1,7 +1,5 @@
 """A call has the same outcome whatever memory a node has when it applies the call."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each seed draws some of their actions and one full state, and any six consecutiv
 see the actions, the errors and the peak memory.
 """
 
-from __future__ import annotations
-
 import inspect
 import random
 import re

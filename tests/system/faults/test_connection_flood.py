@@ -1,8 +1,6 @@
 """Connections of unknown peers cost a node neither its log nor its snapshots, however many there
 are."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

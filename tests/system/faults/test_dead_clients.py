@@ -1,7 +1,5 @@
 """The leader drops the waiting commands of a client that has died, and only those (S39, admission)."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 The election timeout is ten minutes, so nothing that waits for it, or for a multiple of it, can pass.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """A member that was away catches up, by log or by snapshot, even if the snapshot is large. The
 others serve meanwhile, and logs stay short."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,8 +1,6 @@
 """A follower, the leader or all nodes are killed with kill -9, again and again at random moments
 under load. On no node is an acknowledged command lost, doubled or moved, and no answer is wrong."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads stay fresh while leaders are stopped, deposed and resumed."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

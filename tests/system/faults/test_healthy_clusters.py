@@ -1,7 +1,5 @@
 """The rules for overload (S39) and slow leaders (S42) leave a healthy cluster alone."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

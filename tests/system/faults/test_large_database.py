@@ -1,7 +1,5 @@
 """SQL nodes handle a database that is much larger than their memory. Run with `-s` to see their peak memory."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack, closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Large replies do not exhaust nodes that have a hard memory limit. Run with `-s` to see their peak memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

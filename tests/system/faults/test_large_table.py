@@ -1,7 +1,5 @@
 """Django and the CLI read a table that is much larger than the memory of the nodes and of the client."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

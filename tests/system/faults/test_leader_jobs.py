@@ -1,7 +1,5 @@
 """An application's async `leadership()` block defers a handover for its own slowness (S42, choice of leader)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The guarantees of `local=`, checked against a history of real processes while the local node suffers."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

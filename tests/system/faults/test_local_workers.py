@@ -1,7 +1,5 @@
 """Workers that read the local node's file, and that fork, get signals or run as another user."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,8 +1,6 @@
 """A directory that went back in time (a copy that was put back, or a snapshot of its disk) costs no
 acknowledged write."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A node whose snapshot does not fit in memory exits with the reason."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes on small file systems free space, reject writes or pause, and never stop (S38, disk space)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -3,8 +3,6 @@
 `NODE_MEMORY_MB=256,512` selects the memory limits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """SQL nodes lose power while they write, checkpoint and take snapshots. Each has its own ext4 file system."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The helpers that the tests themselves rely on."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

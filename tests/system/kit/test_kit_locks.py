@@ -1,13 +1,11 @@
 """Locks and the like, with real nodes (docs/kit/locks.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
 import subprocess
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -85,7 +83,7 @@ async def test_a_clock_that_is_set_an_hour_ahead_and_back_takes_nobody_s_lock(tm
                     file.write(seconds.to_bytes(8, sys.byteorder, signed=True))
                 if seconds > 0:
                     # The node goes by its new clock where dates are concerned, so this one is over.
-                    date = datetime.now(timezone.utc) + timedelta(minutes=30)
+                    date = datetime.now(UTC) + timedelta(minutes=30)
                     await shared.timers.at("soon", date, queue="jobs")
                     await (await shared.queue("jobs").take(timeout=TIMEOUT)).done()
                 with pytest.raises(RaftTimeout):

@@ -1,7 +1,5 @@
 """Programs that end when the leader was lost just now, and what they give back before."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

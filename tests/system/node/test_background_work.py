@@ -1,7 +1,5 @@
 """A node's background work as the operating system and Prometheus see it."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

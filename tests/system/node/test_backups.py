@@ -1,8 +1,6 @@
 """Backups of running clusters, and the clusters that are made from them or from what is left of a
 lost one. All of it with real nodes and files."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import resource

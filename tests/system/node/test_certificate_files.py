@@ -1,7 +1,5 @@
 """Files as openssl and keytool write them either work, or get an error with a command that makes them work."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

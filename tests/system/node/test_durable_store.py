@@ -1,8 +1,6 @@
 """A store that is durable by itself, killed with its node again and again, is given each entry
 once, from its own index on."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from contextlib import closing

@@ -1,8 +1,6 @@
 """The metrics of a node: their text, what they measure, and the page's alerts and dashboard in a real
 Prometheus."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

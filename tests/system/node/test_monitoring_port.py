@@ -1,7 +1,5 @@
 """The monitoring port: its probes, the kit's metrics, and the status page in Chromium."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Settings that change while the node runs."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import textwrap

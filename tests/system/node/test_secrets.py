@@ -1,7 +1,5 @@
 """A running cluster gets a secret, and rotates it, without losing a write."""
 
-from __future__ import annotations
-
 import multiprocessing
 from pathlib import Path
 

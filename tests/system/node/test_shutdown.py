@@ -2,8 +2,6 @@
 their nodes. No caller waits for ever, nothing is freed while it is used, and what has ended can be
 begun again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.node.shutdown import threads_end_with_their_test as threads_end_with_their_test

@@ -1,8 +1,6 @@
 """Signals belong to the program: none of them reaches a thread of the engine, and none ends the
 program because of something that the library does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,8 +1,6 @@
 """Certificates: a cluster that has them, peers that have none or others, and their replacement
 while the cluster runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Spans of OpenTelemetry for proposals and for `apply`. A provider can be set once in a process, so each test is a program."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

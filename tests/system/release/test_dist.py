@@ -4,8 +4,6 @@ archives for programs in other languages.
 `make test-dist` makes them and runs these tests, in the environment that has its C compiler.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re
@@ -75,10 +73,7 @@ each_target = pytest.mark.parametrize("target", TARGETS, ids=str)
 @pytest.fixture
 def prefix(target: Target, tmp_path: Path) -> Path:
     with tarfile.open(target.archive()) as archive:
-        if sys.version_info >= (3, 12):
-            archive.extractall(tmp_path, filter="data")
-        else:
-            archive.extractall(tmp_path)
+        archive.extractall(tmp_path, filter="data")
     (made,) = tmp_path.iterdir()
     return made
 

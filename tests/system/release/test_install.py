@@ -1,8 +1,6 @@
 """`make install` as a stranger uses it: a program in another directory, which knows only the header, is
 built with pkg-config and with CMake."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -247,7 +247,7 @@ def test_threads_that_inspect_a_class_together_get_one_result():
         barrier.wait(timeout=30)
 
     class Late(Replicated):
-        value: "Annotated[int, meet()]"
+        value: Annotated[int, meet()]
 
         @command
         def add(self, amount: int) -> None: ...

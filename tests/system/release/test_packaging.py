@@ -5,8 +5,6 @@ The wheel is the one that `make wheel` left in `dist/`. Without it these tests a
 building one takes minutes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil
@@ -247,10 +245,7 @@ def from_source(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
     shutil.rmtree(place, ignore_errors=True)
     place.mkdir(parents=True)
     with tarfile.open(sdist) as archive:
-        if sys.version_info >= (3, 12):
-            archive.extractall(place, filter="data")
-        else:
-            archive.extractall(place)
+        archive.extractall(place, filter="data")
     (source,) = place.iterdir()
     build_quickly(place)
     python = new_environment(sys.executable, tmp_path_factory.mktemp("from-source") / "venv")

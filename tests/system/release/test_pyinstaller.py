@@ -1,7 +1,5 @@
 """PyInstaller freezes a program that runs a node, with the hook that the wheel ships."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

@@ -68,8 +68,6 @@ class Project:
 
     def _lock_wheels(self):
         repack_installed(self.wheels, "pip")
-        if sys.version_info < (3, 11):
-            repack_installed(self.wheels, "tomli")
         for name in PACKAGES:
             write_empty_wheel(self.wheels, name)
 

@@ -1,7 +1,5 @@
 """The check of a replay across processes (S47, checked replay)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from support.replicated.crashing_billing import CrashingBilling

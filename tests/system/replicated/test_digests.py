@@ -1,7 +1,5 @@
 """The digests of replicated classes: equal states hash equally, and a difference is reported with its key."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The format of calls, answers and states, as docs/reference/call-format.md and docs/internals/objects-format.md describe it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

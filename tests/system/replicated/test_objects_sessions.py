@@ -1,7 +1,5 @@
 """`raft.call`: a command is applied once, although the node sends it again after a lost leader."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Calls are typed to the last argument: what `mypy --strict` says of a program, line by line."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

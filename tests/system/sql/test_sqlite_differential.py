@@ -3,8 +3,6 @@
 Plain SQLite has the version that the nodes use: the bundled one for pages, and Python's for statements.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

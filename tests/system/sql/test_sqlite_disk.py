@@ -1,7 +1,5 @@
 """SQL nodes on small disks: the write-ahead log, pausing, the reserve, and `VACUUM` at the quota."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sqlite3

@@ -1,7 +1,5 @@
 """The bundled SQLite gives the results and errors of Python's `sqlite3`."""
 
-from __future__ import annotations
-
 import random
 import re
 import sqlite3

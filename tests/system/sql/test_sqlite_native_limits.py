@@ -1,7 +1,5 @@
 """The limits of the bundled SQLite, and the functions that users define in Python."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import Iterator

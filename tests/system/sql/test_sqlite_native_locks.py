@@ -1,7 +1,5 @@
 """Python's `sqlite3` opens the bundled SQLite's file in the same process."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`SqliteStore` on clusters: SQL from members, clients and the command line, nodes that are killed, and a new member."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

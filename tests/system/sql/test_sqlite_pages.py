@@ -1,7 +1,5 @@
 """Clusters that replicate SQL as pages."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The write lock is released promptly: by a commit with other writers waiting, a cancellation, or a client's death."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`check` warns about the commands that it has not checked, because they crashed."""
 
-from __future__ import annotations
-
 import warnings
 
 import pytest

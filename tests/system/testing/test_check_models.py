@@ -1,8 +1,6 @@
 """`check` runs a class that stores pydantic models."""
 
-from __future__ import annotations
-
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -21,7 +19,7 @@ class CarelessShop(Shop):
 
 
 def test_a_class_with_models_passes() -> None:
-    placed = datetime(2027, 1, 1, tzinfo=timezone.utc)
+    placed = datetime(2027, 1, 1, tzinfo=UTC)
     check(Shop, [(Shop.put, 1, ORDER), (Shop.create, 2, placed), (Shop.both, 1)])
 
 

@@ -1,7 +1,5 @@
 """`check` and `rehearse` report the mistakes that a node warns about."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

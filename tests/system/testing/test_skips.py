@@ -1,7 +1,5 @@
 """Under `CI=true`, a test that is skipped for a missing tool fails."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,8 +1,6 @@
 """`check` finds each classic mistake, with the shortest script that shows it, and the line where
 there is one."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import os
@@ -53,7 +51,7 @@ class Notes(Replicated):
 
     @command
     def date(self) -> None:
-        today = datetime.datetime.now(datetime.timezone.utc).date()
+        today = datetime.datetime.now(datetime.UTC).date()
         self.notes.append(str(today))
 
     @command

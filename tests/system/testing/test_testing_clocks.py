@@ -1,7 +1,5 @@
 """`check` finds a command whose outcome depends on any clock of the process."""
 
-from __future__ import annotations
-
 import datetime
 import time
 

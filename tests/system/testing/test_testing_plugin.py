@@ -1,7 +1,5 @@
 """The pytest plugin in projects of users, each in a pytest of its own."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A busy node makes the leader rest longer between the slices of a state check."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,8 +1,6 @@
 """An exception of `apply` is the command's outcome on every node. If it tells of a fault of the
 node it ran on, that node stops instead."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import errno
@@ -10,7 +8,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -64,11 +62,11 @@ def grouped(*errors: Exception) -> BaseException:
         (lambda: PermissionError("not yours"), False),
         (lambda: PermissionError("not yours", "ann"), False),
         (lambda: TimeoutError("the offer has ended"), False),
-        (lambda: asyncio.TimeoutError(), False),
-        (lambda: because_of(asyncio.CancelledError(), asyncio.TimeoutError()), True),
+        (lambda: TimeoutError(), False),
+        (lambda: because_of(asyncio.CancelledError(), TimeoutError()), True),
         # A number that the system does not take is the command's fault, with a number of the system.
         (lambda: raised(lambda: time.gmtime(10**18)), False),
-        (lambda: raised(lambda: datetime.fromtimestamp(10**18, timezone.utc)), False),
+        (lambda: raised(lambda: datetime.fromtimestamp(10**18, UTC)), False),
         # No command causes a full disk, whatever exception is made of it. A missing file may be the
         # command's fault.
         (lambda: because_of(FULL, RuntimeError("cannot write")), True),

@@ -1,8 +1,6 @@
 """A command on which `apply` raises is refused. That is an answer, as quick as others, and the log
 does not report each one."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

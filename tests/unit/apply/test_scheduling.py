@@ -1,8 +1,6 @@
 """While a long batch is applied, the rest of the event loop gets its turns: after 5 ms or 1,000
 entries. The test has its own clock."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -2,8 +2,6 @@
 served. Each query here runs until the test lets it go. How long it takes does not follow from its arguments, as it
 should, so none is asked twice with the same ones where it may have been quick."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

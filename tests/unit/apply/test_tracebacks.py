@@ -1,7 +1,5 @@
 """The first unexpected exception from each place in a store is logged with its traceback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The declarations that are cut out of a header."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

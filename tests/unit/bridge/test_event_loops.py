@@ -1,7 +1,5 @@
 """A node's event loop ends, other loops and threads make calls, and nothing hangs."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

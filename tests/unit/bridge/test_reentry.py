@@ -2,8 +2,6 @@
 thread. Such an interruption must not wait for a lock that its own thread holds, and must not make
 the interrupted call forget a waiting caller."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

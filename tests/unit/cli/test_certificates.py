@@ -1,7 +1,5 @@
 """`raftify_cli tls init`: what it makes serves a cluster, and what is there is never overwritten."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

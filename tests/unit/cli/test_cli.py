@@ -1,7 +1,5 @@
 """The output and exit codes of `raftify_cli` where no node runs, and for a data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,21 +1,19 @@
 """`raftify_cli call`, `query` and `watch`: the methods of a class by their names, with arguments as they were typed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired
 from uuid import UUID
 
 import msgspec
 import pytest
-from typing_extensions import NotRequired, TypedDict
+from typing_extensions import TypedDict
 
 from raftify_ffi import Json, RaftTimeout, Replicated, Since, command
 from raftify_ffi._replicated.codec.annotations import analyze_type
@@ -278,7 +276,7 @@ async def test_a_file_for_a_json_argument_must_hold_json(tmp_path: Path, raft_cl
 def test_dates_are_read_with_their_zone() -> None:
     given = ["2026-01-02T03:04:05+01:00", "1", "red", "[]", "", "1", "1", "{}"]
     when = _calls.values_of(methods()["echo"], given, None)["when"]
-    assert when == datetime(2026, 1, 2, 2, 4, 5, tzinfo=timezone.utc)
+    assert when == datetime(2026, 1, 2, 2, 4, 5, tzinfo=UTC)
 
 
 def test_infinities_stay_apart_from_none_and_from_text() -> None:

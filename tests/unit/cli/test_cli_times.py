@@ -1,14 +1,14 @@
 """The times that `raftify_cli archive` accepts."""
 
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import click
 import pytest
 
 from raftify_ffi.cli._times import Span, Time, parse_time, span_text, utc_text
 
-NOW = datetime(2026, 12, 29, 23, 30, tzinfo=timezone.utc)
+NOW = datetime(2026, 12, 29, 23, 30, tzinfo=UTC)
 
 
 @pytest.fixture(autouse=True)

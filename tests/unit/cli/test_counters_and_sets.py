@@ -1,7 +1,5 @@
 """The groups `counter` and `sets`, and URLs as addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

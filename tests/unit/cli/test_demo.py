@@ -1,7 +1,5 @@
 """The parts of `raftify_cli demo` that need no running demo."""
 
-from __future__ import annotations
-
 import html
 import inspect
 import re

@@ -1,7 +1,5 @@
 """The group `dict`: lists, inspects and deletes dicts and their keys."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

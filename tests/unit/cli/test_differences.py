@@ -1,7 +1,5 @@
 """`status` and `health` report differences between the members' states."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftify_ffi.cli._status import View, explained

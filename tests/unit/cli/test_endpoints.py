@@ -1,7 +1,5 @@
 """The optional address, values from files and stdin, and the grouped help."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

@@ -1,7 +1,5 @@
 """Control characters in names, values and errors do not reach a terminal or a log unescaped."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 import json

@@ -1,7 +1,5 @@
 """What `health` concludes if it cannot reach the leader, although other members may."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """A directory of the crate raftify 0.1.x is shown and imported, and a node of this package
 continues from it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import shutil

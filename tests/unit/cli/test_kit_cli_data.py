@@ -1,12 +1,10 @@
 """`raftify_cli get`, `set`, `delete` and `queue`, and what they say on a cluster of another kind."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -54,7 +52,7 @@ async def test_queues_jobs_and_timers_are_listed_inspected_and_deleted(
         numbers = [await shared.queue("mail").put(value, attempts=1) for value in ("ann", b"\xff", {"to": "eve"}, 4)]
         await (await shared.queue("mail").take()).fail("no such address")
         await shared.timers.cron("report", "0 9 * * *", queue="reports", value=[1], tz="Asia/Tokyo")
-        before = datetime.now(timezone.utc)
+        before = datetime.now(UTC)
         await shared.timers.every("sync", "1h", queue="mail")
     mail, reports = await run.says("queue", "list", url)
     assert (mail["name"], mail["waiting"], mail["dead"], reports["age"]) == ("mail", 3, 1, None) and mail["age"] >= 0
@@ -76,7 +74,7 @@ async def test_queues_jobs_and_timers_are_listed_inspected_and_deleted(
         "timer", "list", "-o", "table", url
     )
     due = datetime.fromisoformat((await run.says("timer", "show", url, "sync"))["next"])
-    assert before + timedelta(hours=1) <= due <= datetime.now(timezone.utc) + timedelta(hours=1)
+    assert before + timedelta(hours=1) <= due <= datetime.now(UTC) + timedelta(hours=1)
     assert (await run.says("queue", "timers", url))["sync"].startswith("every 1:00:00, into mail, next at 2")
     assert await run.says("timer", "delete", url, "sync") == "the timer sync was deleted"
     assert "there is no timer" in await run.fails(ExitCode.FAILURE, "timer", "show", url, "sync")

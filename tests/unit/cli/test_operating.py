@@ -1,7 +1,5 @@
 """How the CLI presents the state of a cluster to an operator."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

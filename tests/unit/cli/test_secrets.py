@@ -1,7 +1,5 @@
 """`raftify_cli secret`, and how the other commands take credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

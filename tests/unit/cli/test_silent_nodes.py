@@ -1,7 +1,5 @@
 """Commands do not wait for a node that has gone silent, unless they report on every member."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The releases, unknown fields and certificate warnings in `status` and `health`."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

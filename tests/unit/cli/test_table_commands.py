@@ -1,7 +1,5 @@
 """`raftify_cli table` on a running node."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The delays between retries."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

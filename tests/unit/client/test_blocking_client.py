@@ -1,8 +1,6 @@
 """`connect_blocking`: a client for threads, forked workers and scripts. The nodes run on the test's event
 loop, and the client elsewhere: in threads, or in programs of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import http.server

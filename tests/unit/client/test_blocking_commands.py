@@ -1,7 +1,5 @@
 """Commands of a blocking client: retries, Ctrl-C and closing. The nodes run on the test's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A node limits the commands that it holds by `max_buffer_bytes`, and a client paces them to fit."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

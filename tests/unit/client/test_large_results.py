@@ -1,7 +1,5 @@
 """Results that clients have not read yet are limited by `max_reply_bytes`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Queries of clients: each sees what was acknowledged before it, changes nothing, and if it fails nobody but
 its caller hears of that."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node stops working on a query once nobody waits for its result."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """A client's abandoned command is never applied after a command that was issued later."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """A call that reaches another kind of cluster says so."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The comparison of recorded interfaces tells a breaking change from an addition."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftify_ffi._capacity.plan import MIB, DiskPlan, MemoryPlan

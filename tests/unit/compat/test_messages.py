@@ -1,8 +1,6 @@
 """`send_message()`, which is kept for programs of earlier releases. A message is encoded as raft
 encodes it, and checked like one from the network. `change_config()` takes messages too."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

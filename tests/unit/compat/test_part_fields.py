@@ -3,8 +3,6 @@
 `test_interface.py` checks that each field still has its built-in type, or the members of its class.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Commands in older library formats see the parts' public fields as the releases that logged them did."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftify_ffi import Replicated, Timed, command, kit

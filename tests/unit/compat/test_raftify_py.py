@@ -1,7 +1,5 @@
 """`raftify_ffi.compat` has everything that raftify-py's compiled module had."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from functools import cache

@@ -1,7 +1,5 @@
 """The DB-API module, compared with `sqlite3`."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from pathlib import Path
 

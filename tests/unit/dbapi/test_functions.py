@@ -1,7 +1,5 @@
 """A connection's own functions and collations are never silently replaced by SQLite's."""
 
-from __future__ import annotations
-
 import math
 import re
 import sqlite3

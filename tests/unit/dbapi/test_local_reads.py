@@ -1,7 +1,5 @@
 """Queries on the file of the local node: their guarantees, their results, and the fallback to the network."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every spelling of `BEGIN`, `COMMIT`, `ROLLBACK` and the savepoint statements, compared with `sqlite3`."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

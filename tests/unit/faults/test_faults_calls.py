@@ -1,7 +1,5 @@
 """A call that one node cannot accept ends with an error that says why."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The checker of the fault tests finds every kind of violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from support.faults.history import ABSENT, DONE, PRESENT, UNKNOWN, Look, Write, violations

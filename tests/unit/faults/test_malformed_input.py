@@ -1,8 +1,6 @@
 """Strange input to the Python side: any text gives a value or the documented error, and bytes
 arrive unchanged on the other side."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
@@ -57,7 +55,7 @@ def test_any_plain_data_are_settings_or_an_invalid_config() -> None:
     def decode(text: str) -> None:
         try:
             settings = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return
         Config.from_dict(settings)
 

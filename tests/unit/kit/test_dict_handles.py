@@ -1,7 +1,5 @@
 """Increments, TTLs, scans, prefix watches and typed values of dicts, on a real node (docs/kit/dicts.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The storage of dicts: its indexes, its snapshots in both library formats, and its expiry."""
 
-from __future__ import annotations
-
 import math
 import random
 from datetime import timedelta

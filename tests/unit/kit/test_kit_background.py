@@ -1,7 +1,5 @@
 """Work that no caller awaits: it outlasts errors, and never ends silently."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

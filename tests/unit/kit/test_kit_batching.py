@@ -1,7 +1,5 @@
 """Calls of many tasks that are made at the same time and go as one (`raftify_ffi/_calls/batcher.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

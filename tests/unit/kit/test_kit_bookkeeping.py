@@ -1,13 +1,11 @@
 """What the kit keeps for itself either gives way to a quota, or is bounded and does not count."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -26,7 +24,7 @@ USES: dict[str, Callable[[kit.Shared, str], Awaitable[object]]] = {
     "channel": lambda shared, name: shared.channel(name).publish(1),
     "busy channel": lambda shared, name: shared.channel("busy").publish(name),
     "limiter": lambda shared, name: shared.limiter(name, rate=1000).allows(),
-    "fired timer": lambda shared, name: shared.timers.at(name, datetime.now(timezone.utc), queue="reminders"),
+    "fired timer": lambda shared, name: shared.timers.at(name, datetime.now(UTC), queue="reminders"),
     "queue": lambda shared, name: shared.queue(name).put(1, ttl="1h", idempotency_key=name),
     "dict": lambda shared, name: shared.dict(name).set(name, 1, ttl="1h"),
     "barrier": lambda shared, name: shared.barrier(name, 1).wait(),

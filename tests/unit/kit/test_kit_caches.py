@@ -1,7 +1,5 @@
 """Caches, the quotas of prefixes, and the headroom. The kit's simulator checks them against a model."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Every call to the kit stays within the memory that it declares or reserves, on a state with large values."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """The commands that are accepted at the quota add a bounded amount of data, and more only if the node has the memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,8 +1,6 @@
 """The functions that programs give to `raftify_ffi.kit`: plain ones where async ones belong, and the other way
 round."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

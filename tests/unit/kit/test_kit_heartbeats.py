@@ -1,7 +1,5 @@
 """The outcome of a slow renewal, which is sent both inside and outside its session."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Queues and timers on one node (docs/kit/queues.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

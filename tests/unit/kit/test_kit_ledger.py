@@ -1,7 +1,5 @@
 """The ledger has the size of the kit after every command, in total and by prefix."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import random

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -118,7 +118,7 @@ async def test_counts_include_busy_workers_and_queues_that_have_only_a_timer(sha
 
 
 async def test_a_date_that_is_too_old_is_not_reported_as_already_set(shared, caplog):
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     dates = [now + timedelta(days=1), now + timedelta(days=1), now - timedelta(days=2)]
     with caplog.at_level(logging.WARNING):
         assert [await shared.timers.at("launch", date, queue="jobs") for date in dates] == [True, False, None]

@@ -1,7 +1,5 @@
 """The kit at the state quota, and its length limits, on real nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The kit's parts count their own size."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -79,7 +79,7 @@ def test_library_format_2_rejects_dates_dead_letters_on_request_and_expiry():
         queue = shared.queue("mail")
         await queue.put("letter")
         job = await queue.take()
-        for call in (queue.put("x", at=datetime.now(timezone.utc)), job.dead_letter(), queue.expire(1)):
+        for call in (queue.put("x", at=datetime.now(UTC)), job.dead_letter(), queue.expire(1)):
             with pytest.raises(Refused) as caught:
                 await call
             assert caught.value.code == "raftify.older_release"
@@ -88,9 +88,7 @@ def test_library_format_2_rejects_dates_dead_letters_on_request_and_expiry():
     simulate(program, format=2)
 
 
-@pytest.mark.parametrize(
-    "options", [{"at": datetime(2030, 1, 1)}, {"at": 5}, {"at": datetime.now(timezone.utc), "delay": 1}]
-)
+@pytest.mark.parametrize("options", [{"at": datetime(2030, 1, 1)}, {"at": 5}, {"at": datetime.now(UTC), "delay": 1}])
 async def test_a_date_needs_a_time_zone_and_excludes_a_delay(options):
     with pytest.raises(InvalidArgument, match="pass either a delay, or a datetime with a time zone"):
         await kit.connect("127.0.0.1:1").queue("mail").put("letter", **options)

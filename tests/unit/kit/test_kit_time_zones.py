@@ -2,7 +2,7 @@
 
 import os
 import random
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -39,7 +39,7 @@ QUARTER_HOUR = 900
 
 
 def changes_in(tz, year):
-    days = [datetime(year, 1, 1, tzinfo=timezone.utc) + timedelta(days=day) for day in range(-1, 366)]
+    days = [datetime(year, 1, 1, tzinfo=UTC) + timedelta(days=day) for day in range(-1, 366)]
     offsets = [day.astimezone(tz).utcoffset() for day in days]
     return [int(day.timestamp()) for day, one, other in zip(days, offsets, offsets[1:]) if one != other]
 
@@ -67,7 +67,7 @@ def test_a_schedule_fires_as_documented_around_clock_changes_in_any_year(name):
     draw, tz, zone = random.Random(name), ZoneInfo(name), zone_of(name)
     for _ in range(EXAMPLES):
         year = draw.choice([draw.randrange(2026, 2130), 2130, draw.randrange(2131, 2600)])
-        for change in [*changes_in(tz, year), int(datetime(year, 1, 1, tzinfo=timezone.utc).timestamp())]:
+        for change in [*changes_in(tz, year), int(datetime(year, 1, 1, tzinfo=UTC).timestamp())]:
             times, start = times_of(draw.choice(SCHEDULES)), change - 2 * 86400
             expected = list(firings(times, tz, start, change + 9 * 86400))
             for after in [start, *expected[:200], *(change + draw.uniform(0, 86400) for _ in range(20))]:
@@ -135,7 +135,7 @@ def test_a_zone_that_changes_too_often_is_rejected():
 
 def test_a_fixed_offset_is_a_zone():
     assert zone_of(timezone(timedelta(hours=-3))) == ("UTC-03:00", -10800, ())
-    assert zone_of("UTC") is zone_of(timezone.utc) is zone_of(ZoneInfo("UTC")) is None
+    assert zone_of("UTC") is zone_of(UTC) is zone_of(ZoneInfo("UTC")) is None
 
 
 @pytest.mark.parametrize("text", ["*/15 9-17 * * 1-5", "0 0 1-31 * 5", "0 0 */2 1,3-4 1", "* * * * *"])

@@ -1,6 +1,6 @@
 """Timers, without a cluster: when they fire, and how often (docs/kit/timers.md)."""
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -120,7 +120,7 @@ def test_a_thousand_timers_that_change_all_the_time_take_no_memory() -> None:
     ],
 )
 def test_the_text_of_a_timer_means_what_it_means_to_cron(text: str, after: str, then: str) -> None:
-    moments = [datetime.fromisoformat(one).replace(tzinfo=timezone.utc).timestamp() for one in (after, then)]
+    moments = [datetime.fromisoformat(one).replace(tzinfo=UTC).timestamp() for one in (after, then)]
     assert next_time(times_of(text), moments[0]) == moments[1]
 
 

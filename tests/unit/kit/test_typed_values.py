@@ -1,7 +1,5 @@
 """Typed values are checked when they are written and read, and stored as JSON-like data."""
 
-from __future__ import annotations
-
 import enum
 from collections import defaultdict
 from collections.abc import Sequence, Set

@@ -1,7 +1,5 @@
 """Backups and data directories of one node, and the errors for invalid ones."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

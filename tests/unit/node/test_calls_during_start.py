@@ -1,7 +1,5 @@
 """Calls made while a node starts wait for the start, as they wait for a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

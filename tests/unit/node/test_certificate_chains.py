@@ -1,7 +1,5 @@
 """A chain works in any order, and a fault is blamed on the certificate and the field that have it."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 from dataclasses import replace

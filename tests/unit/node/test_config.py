@@ -1,8 +1,6 @@
 """Settings. An error names field, value and remedy, and accepted values reach the library as they
 were given."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The error tree: attributes, pickling, and the errors that come from the library."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle

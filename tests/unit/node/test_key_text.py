@@ -1,7 +1,5 @@
 """No error or log repeats a private key that was given in place of a path, or as any other setting."""
 
-from __future__ import annotations
-
 import base64
 import inspect
 import random

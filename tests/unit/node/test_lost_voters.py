@@ -1,7 +1,5 @@
 """Learners that take the place of lost voters (`replace_lost_voters`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftify_ffi import Config, InvalidConfig, PeerStatus, Role, Status

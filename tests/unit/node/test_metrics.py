@@ -1,7 +1,5 @@
 """The metrics of a node: their text, and what they measure."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The monitoring port: its probes, and the kit's metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """One node: proposals, status, events, closing and cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`propose_many`: one wait for several commands, whatever the outcome of each."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads are fresh, work on any node, and never see an `apply` half done."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

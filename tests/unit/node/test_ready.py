@@ -1,7 +1,5 @@
 """A node that has come back: when it is ready, and which commands it is given again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Roles in certificates, as users meet them. `engine/src/transport/access_tests.rs` covers every route and role."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`run`, a whole program for a node: what it says, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

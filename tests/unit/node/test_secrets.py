@@ -1,7 +1,5 @@
 """A secret secures a node, a token grants one role, and neither is ever shown."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import os

@@ -1,7 +1,5 @@
 """An unknown name of a setting raises `InvalidConfig` with advice."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

@@ -2,8 +2,6 @@
 their nodes. No caller waits for ever, nothing is freed while it is used, and what has ended can be
 begun again."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging
@@ -350,9 +348,8 @@ async def test_a_snapshot_whose_own_work_was_cancelled_is_a_snapshot_that_failed
         await raft.propose(b"a=1")
         with pytest.raises((SnapshotFailed, Closed)):
             await raft.snapshot()
-        if sys.version_info >= (3, 11):
-            assert await raft.propose(b"a=2") == b"1"
-            return
+        assert await raft.propose(b"a=2") == b"1"
+        return
         # Before Python 3.11, this cannot be told from the end of the applier's own task.
         with pytest.raises(MachineFailed) as caught:
             await raft.wait(timeout=SOON)

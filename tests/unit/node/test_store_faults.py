@@ -1,8 +1,6 @@
 """Faults between the library and a store: requests that are lost on the way, commands that are left
 half done, and faults that hide in a group of errors."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,8 +1,6 @@
 """The store's side: what `apply` may return and raise, snapshots, restore, and what the methods may
 not do."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import warnings

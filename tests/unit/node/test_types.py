@@ -1,7 +1,5 @@
 """Peers, tickets, messages, stores and deserializers: plain Python, without a node."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import logging

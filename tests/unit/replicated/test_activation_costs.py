@@ -1,7 +1,5 @@
 """An activation works in slices, and pays only for what it changes (S49, activations)."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import tracemalloc

@@ -1,7 +1,5 @@
 """What other threads change during an activation's method counts, and what they read does not (S49, activations)."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

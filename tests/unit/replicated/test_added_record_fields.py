@@ -1,7 +1,5 @@
 """Fields that are added with `Since` to a NamedTuple, a TypedDict or a Struct."""
 
-from __future__ import annotations
-
 import random
 import sys
 import types

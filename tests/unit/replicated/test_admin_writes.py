@@ -3,7 +3,7 @@
 import enum
 import random
 from dataclasses import dataclass
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from typing import Annotated, Literal, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -100,7 +100,7 @@ async def test_an_invalid_row_is_refused_with_its_field(row, reason):
         (bool, True, [b"", b"\3"]),
         (UUID, UUID(int=1), [b"short"]),
         (date, date.max, [bytes(3), b"\xff\xff\xff"]),
-        (datetime, datetime(2030, 1, 1, tzinfo=timezone.utc), [bytes(8), b"\xff" * 8]),
+        (datetime, datetime(2030, 1, 1, tzinfo=UTC), [bytes(8), b"\xff" * 8]),
         (Literal["a", 1], "a", [b"", b"\3b", b"\1\2"]),
         (tuple[str, int], ("a\0", 1), [b"a\0\1", b"a\0\1\x80\0\1b\0\1", b"a\0\0\1\x80\0\1"]),
     ],
@@ -337,7 +337,7 @@ async def check_type(sample, seed):
         try:
             row = declared.encode(sample.value(2 * (seed + number)))
             declared.decode(row)
-        except (TypeError, ValueError, msgspec.ValidationError):
+        except TypeError, ValueError, msgspec.ValidationError:
             continue
         if b"total" in row:  # msgspec also encodes an annotated property, which is not a field
             continue

@@ -1,7 +1,5 @@
 """The code in a warning or a refusal works when it is pasted."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Alarms whose delay is not a positive, finite number."""
 
-from __future__ import annotations
-
 import math
 from concurrent.futures import ThreadPoolExecutor
 

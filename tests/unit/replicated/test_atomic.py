@@ -1,7 +1,5 @@
 """Atomic classes: every command is a transaction. `test_atomic_model.py` covers the methods of tables."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Atomic classes: the constructor, `on_alarm`, hooks and `upgrade`, when no node calls them."""
 
-from __future__ import annotations
-
 import runpy
 from pathlib import Path
 from typing import Any

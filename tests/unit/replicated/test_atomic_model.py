@@ -1,7 +1,5 @@
 """An atomic class behaves like a model that copies plain dicts. `cluster/` has the same test on real nodes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

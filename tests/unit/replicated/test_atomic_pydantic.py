@@ -1,7 +1,5 @@
 """pydantic models in atomic classes."""
 
-from __future__ import annotations
-
 import copy
 import random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Atomic classes: which object a key gives, and when a row is written."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

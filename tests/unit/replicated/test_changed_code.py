@@ -1,7 +1,5 @@
 """A changed command body does not rewrite history, or the node reports it."""
 
-from __future__ import annotations
-
 import bisect
 import sys
 import types

@@ -1,7 +1,5 @@
 """The shallow copies that commands wait for during a snapshot or a digest."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Fields, arguments and methods that are added with `Since` and `since=`."""
 
-from __future__ import annotations
-
 import random
 import sys
 import types

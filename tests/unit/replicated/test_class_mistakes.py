@@ -1,7 +1,5 @@
 """A mistake in a class gets a message that leads to the fix."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

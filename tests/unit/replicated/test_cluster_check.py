@@ -1,7 +1,5 @@
 """Which nodes give way if two releases conflict, against a model of starts, crashes and elections."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

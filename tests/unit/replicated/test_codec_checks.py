@@ -1,7 +1,5 @@
 """The checks for lossless values and complete data change no outcome, and accept ordinary records."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import inspect
@@ -9,7 +7,7 @@ import random
 import re
 import runpy
 from collections.abc import Callable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any
@@ -79,7 +77,7 @@ def compare_with_conversion(sample: Sample, seed: int, count: int = VALUES_PER_T
             assert identical(value, codec.restore(data)), kind.text
         try:
             data = codec.encode(value)
-        except (AttributeError, TypeError, ValueError, OverflowError):
+        except AttributeError, TypeError, ValueError, OverflowError:
             continue
         encodings += [data, mutated(rng, data), mutated(rng, data)]
 
@@ -123,7 +121,7 @@ def test_an_ordinary_record_passes_both_checks(record: str) -> None:
     fields = {
         "a": (UUID, UUID(int=1)),
         "colour": (Colour, Colour.RED),
-        "placed_at": (datetime, datetime(2030, 1, 1, tzinfo=timezone.utc)),
+        "placed_at": (datetime, datetime(2030, 1, 1, tzinfo=UTC)),
         "lines": (list[Line], [Line(Decimal("1.50"))]),
         "count": (Annotated[int, Meta(ge=0)], 3),
         "position": (tuple[float, float] | None, (0.5, 1.0)),

@@ -1,7 +1,5 @@
 """Activations, snapshots and restores keep the application's settings of the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -7,7 +7,7 @@ import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Annotated, Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -89,7 +89,7 @@ class Desk(Datastore, Timed):
     def sign_up(self, name: str, joined: datetime | None = None) -> User:
         if name in self.users:
             raise Taken(f"{name} is taken", code="taken")
-        self.users[name] = User(uuid4(), joined or datetime.now(timezone.utc))
+        self.users[name] = User(uuid4(), joined or datetime.now(UTC))
         self.signups += 1
         return self.users[name]
 

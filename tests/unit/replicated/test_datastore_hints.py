@@ -1,7 +1,5 @@
 """The messages of a deterministic class mention `Datastore` only where one would help."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftify_ffi._checks.mistakes.calls import find_calls

@@ -13,13 +13,13 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import count
 from types import SimpleNamespace
-from typing import NamedTuple
+from typing import NamedTuple, NotRequired
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pytest
-from typing_extensions import NotRequired, TypedDict
+from typing_extensions import TypedDict
 
 from raftify_ffi import Refused, Table
 from support.replicated.row_releases import Deployment, release
@@ -201,7 +201,7 @@ def updated(record, **changes):
     try:
         for name, value in changes.items():
             record.__setitem__(name, value) if isinstance(record, dict) else setattr(record, name, value)
-    except (AttributeError, pydantic.ValidationError):
+    except AttributeError, pydantic.ValidationError:
         return copied(record, **changes)
     return record
 

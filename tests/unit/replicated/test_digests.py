@@ -1,12 +1,10 @@
 """The digests of replicated classes: equal states hash equally, and a difference is reported with its key."""
 
-from __future__ import annotations
-
 import copy
 import os
 import random
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Any
 
@@ -61,7 +59,7 @@ def shop() -> Replica:
     return replica
 
 
-NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,5 @@
 """A library format can add a part and store a field in another form, while older snapshots stay as they were."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Any
 

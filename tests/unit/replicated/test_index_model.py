@@ -5,7 +5,7 @@ import random
 import sqlite3
 from contextlib import closing
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import islice
 from typing import Annotated, Any
@@ -22,8 +22,8 @@ from raftify_ffi._replicated.table import byte_table
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
 
-START = datetime(2027, 1, 1, tzinfo=timezone.utc)
-ZONES = [timezone.utc, timezone(timedelta(hours=-5)), ZoneInfo("Europe/Paris")]
+START = datetime(2027, 1, 1, tzinfo=UTC)
+ZONES = [UTC, timezone(timedelta(hours=-5)), ZoneInfo("Europe/Paris")]
 KEYS = 60
 INDEXES = [("status", "opened"), ("price",), ("email",), ("team", "seat")]
 UNIQUE = INDEXES[2:]

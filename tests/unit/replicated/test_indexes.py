@@ -6,7 +6,7 @@ import math
 import pickle
 import random
 from dataclasses import dataclass, field, make_dataclass
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Literal, NamedTuple, TypedDict, TypeVar
 from uuid import UUID
@@ -127,7 +127,7 @@ class Level(enum.Enum):
     LOW = -1
 
 
-NOON = datetime(2027, 10, 31, 12, tzinfo=timezone.utc)
+NOON = datetime(2027, 10, 31, 12, tzinfo=UTC)
 TWICE = datetime(2027, 10, 31, 2, 30, tzinfo=ZoneInfo("Europe/Paris"))
 EAST = timezone(timedelta(hours=5))
 DECIMALS = [

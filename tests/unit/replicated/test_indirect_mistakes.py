@@ -1,7 +1,5 @@
 """The `call` warning finds a mistake behind a dump, a dict of handlers, a field's type or a copy of a model."""
 
-from __future__ import annotations
-
 import ast
 import textwrap
 from typing import Any

@@ -1,10 +1,8 @@
 """The JSON form of stored values and keys. The application's own classes decide whether a value has survived."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, fields, is_dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
@@ -103,7 +101,7 @@ def observed(value: Any) -> Any:
         (set[int], {3, 1}, "[1, 3]"),
         (str, "\x1b[2J\u2028\x9b", r'"\u001b[2J\u2028\u009b"'),
         (datetime, AMBIGUOUS, '"2027-10-31T02:30:00"'),
-        (datetime, AMBIGUOUS.replace(tzinfo=timezone.utc), '"2027-10-31T02:30:00Z"'),
+        (datetime, AMBIGUOUS.replace(tzinfo=UTC), '"2027-10-31T02:30:00Z"'),
         (datetime, AMBIGUOUS.replace(tzinfo=timezone(timedelta(hours=9))), '"2027-10-31T02:30:00+09:00"'),
         (datetime, AMBIGUOUS.replace(tzinfo=PARIS), '"2027-10-31T02:30:00+02:00[Europe/Paris]"'),
         (datetime, AMBIGUOUS.replace(tzinfo=PARIS, fold=1), '"2027-10-31T02:30:00+01:00[Europe/Paris][fold=1]"'),
@@ -199,7 +197,7 @@ def test_an_old_row_shows_the_recorded_defaults_of_added_fields():
     "value",
     [
         AMBIGUOUS.replace(fold=1),
-        AMBIGUOUS.replace(tzinfo=timezone.utc, fold=1),
+        AMBIGUOUS.replace(tzinfo=UTC, fold=1),
         AMBIGUOUS.replace(tzinfo=timezone(timedelta(hours=9), "J[S]T %")),
         AMBIGUOUS.replace(tzinfo=timezone(-timedelta(seconds=30, microseconds=5))),
         time(9, tzinfo=timezone(timedelta(hours=9), "JST"), fold=1),
@@ -312,7 +310,7 @@ def test_every_row_that_a_table_accepts_survives_json(seed):
             sample = any_type(rng, 3) if rng.random() < 0.8 else seeded_types.nested_type(rng.getrandbits(32), 1)
             sample = model(sample) if rng.random() < 0.1 else sample
             rows = row_type(sample.annotation)
-        except (TypeError, pydantic.PydanticUserError):  # the library or pydantic does not support this type
+        except TypeError, pydantic.PydanticUserError:  # the library or pydantic does not support this type
             continue
 
         # The table of another class has its own encoder, and its type is known only as text.
@@ -324,7 +322,7 @@ def test_every_row_that_a_table_accepts_survives_json(seed):
             try:
                 data = table.encode(sample.value(2 * rng.getrandbits(32)))
                 expected = observed(table.decode(data))
-            except (TypeError, msgspec.ValidationError):  # or this value, or what `__post_init__` makes of it
+            except TypeError, msgspec.ValidationError:  # or this value, or what `__post_init__` makes of it
                 continue
             text = json_line(form.to_json(data))
             imported = form.from_json(parse_json(text.encode().decode()))

@@ -1,7 +1,5 @@
 """The leader prices the models and dataclasses of a call at the memory that decoding them needs."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import dataclass
 from typing import Any, NamedTuple

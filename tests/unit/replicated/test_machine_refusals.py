@@ -1,7 +1,5 @@
 """The entries, snapshots and upgrades that a machine rejects, and the unusual ones that it accepts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`rehearse` names exactly the methods whose calls fail between the deployment of a migration and its activation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -71,7 +69,7 @@ def call_works(module: Any, arguments: str) -> bool:
     try:
         read = result_reader(module.Desk.add, active, 1)
         read(replica.apply(interface.beginning("add") + active.write(positional, named)))
-    except (DecodeError, InvalidArgument, Refused):
+    except DecodeError, InvalidArgument, Refused:
         return False
     return True
 

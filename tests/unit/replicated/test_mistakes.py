@@ -1,7 +1,5 @@
 """A class's mistakes get a warning, and correct classes get none."""
 
-from __future__ import annotations
-
 import ast
 import random
 import re

@@ -1,7 +1,5 @@
 """A dataclass that has both slots and a `__dict__` is accepted as an argument from library format 8 on."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

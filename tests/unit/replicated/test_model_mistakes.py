@@ -1,7 +1,5 @@
 """The warnings about mistakes also cover pydantic models."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """pydantic models across the versions and releases of a class."""
 
-from __future__ import annotations
-
 import random
 import sys
 from typing import Any

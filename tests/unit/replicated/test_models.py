@@ -3,10 +3,10 @@
 import enum
 import re
 from dataclasses import dataclass, field
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeAliasType, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -15,7 +15,7 @@ import pydantic
 import pytest
 from msgspec import msgpack
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, JsonValue, PositiveInt, create_model
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, Table, command
 from raftify_ffi._replicated.codec.annotations import analyze_type
@@ -65,8 +65,8 @@ class Empty(BaseModel):
 
 
 class Early(BaseModel):
-    late: "Late | None" = None
-    later: list["Late"] = []
+    late: Late | None = None
+    later: list[Late] = []
     extra: Json = None
 
 
@@ -280,8 +280,8 @@ def test_the_cli_sends_fields_by_name() -> None:
         (Annotated[list[Line], Field(min_length=1)], [LINE], []),
         (pydantic.constr(pattern="^a"), "ab", "ba"),
         (pydantic.conint(lt=3), 2, 3),
-        (AwareDatetime, datetime(2027, 1, 1, tzinfo=timezone.utc), datetime(2027, 1, 1)),
-        (pydantic.NaiveDatetime, datetime(2027, 1, 1), datetime(2027, 1, 1, tzinfo=timezone.utc)),
+        (AwareDatetime, datetime(2027, 1, 1, tzinfo=UTC), datetime(2027, 1, 1)),
+        (pydantic.NaiveDatetime, datetime(2027, 1, 1), datetime(2027, 1, 1, tzinfo=UTC)),
     ],
 )
 async def test_constraints_apply_only_to_arguments(annotation: Any, valid: Any, invalid: Any) -> None:
@@ -395,7 +395,7 @@ class Hooked(BaseModel):
 
 
 class Tree(BaseModel):
-    children: list["Tree"]
+    children: list[Tree]
 
 
 @dataclass

@@ -1,7 +1,5 @@
 """For generated types and values, valid and invalid, a model behaves like a dataclass with the same field."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Checks that reject a new cluster or a new class version, and only warn an existing cluster."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import re

@@ -1,7 +1,5 @@
 """What a `Replicated` class says of itself when it is defined, and how it behaves without a cluster."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import decimal
@@ -174,7 +172,7 @@ def test_a_type_that_would_not_come_back_as_it_was_is_refused(annotation: Any, s
         (Colour, Colour.RED, '"blue" | "red"'),
         (typing.Literal["b", "a"], "a", '"a" | "b"'),
         (datetime.timedelta, datetime.timedelta(days=-3, microseconds=1), "timedelta"),
-        (datetime.datetime, datetime.datetime(2024, 2, 29, 1, 2, 3, 4, tzinfo=datetime.timezone.utc), "datetime"),
+        (datetime.datetime, datetime.datetime(2024, 2, 29, 1, 2, 3, 4, tzinfo=datetime.UTC), "datetime"),
         (typing.Annotated[int, msgspec.Meta(ge=0)], 5, "int(ge=0)"),
         (typing.Annotated[list[int], msgspec.Meta(title="Numbers")], [5], "list[int]"),
         (

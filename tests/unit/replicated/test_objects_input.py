@@ -1,7 +1,5 @@
 """Calls of state machines that are classes, as anybody may send them: they stop no node, and come to the same on all."""
 
-from __future__ import annotations
-
 import datetime
 import decimal
 import uuid
@@ -62,8 +60,8 @@ TAKEN: list[tuple[Any, bytes, Any]] = [
     (uuid.UUID, msgpack.encode("0" * 32), uuid.UUID(int=0)),
     (uuid.UUID, msgpack.encode(bytes(16)), uuid.UUID(int=0)),
     (datetime.timedelta, msgpack.encode("-P1D"), datetime.timedelta(days=-1)),
-    (datetime.time, msgpack.encode("12:00:00Z"), datetime.time(12, tzinfo=datetime.timezone.utc)),
-    (datetime.datetime, b"\xd6\xff" + bytes(4), datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)),
+    (datetime.time, msgpack.encode("12:00:00Z"), datetime.time(12, tzinfo=datetime.UTC)),
+    (datetime.datetime, b"\xd6\xff" + bytes(4), datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)),
 ]
 NOT_TAKEN: list[tuple[Any, bytes]] = [
     (int, b"\xcb" + bytes(8)),

@@ -1,7 +1,5 @@
 """State machines that are classes, on real nodes: what a command comes to follows from the state and its entry alone."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

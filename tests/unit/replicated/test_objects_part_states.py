@@ -1,7 +1,5 @@
 """The state of a class that is made of parts: its definition, its snapshots, and its versions."""
 
-from __future__ import annotations
-
 import dataclasses
 import decimal
 from collections.abc import AsyncIterator

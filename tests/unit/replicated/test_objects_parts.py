@@ -1,8 +1,6 @@
 """Fields that are objects of other `Replicated` classes: their commands are called with a path, and are
 ordinary methods for the commands of the class around them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Ordinary Python works in a `Replicated` class: annotations, inheritance, exception classes and introspection."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import importlib

@@ -1,7 +1,5 @@
 """Queries of a class that do what only commands may."""
 
-from __future__ import annotations
-
 import logging
 from functools import cached_property
 from pathlib import Path

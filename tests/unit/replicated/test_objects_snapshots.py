@@ -1,7 +1,5 @@
 """Snapshots of state machines that are classes: of one moment, made in pieces while the program goes on."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator
 from typing import cast

@@ -1,7 +1,5 @@
 """Values in a `Replicated` class survive snapshots and calls unchanged, or are rejected."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

@@ -1,7 +1,5 @@
 """Whether a command that runs out of memory is a fault, a rejection, or a rejection that the other voters must confirm."""
 
-from __future__ import annotations
-
 import gc
 import re
 import resource

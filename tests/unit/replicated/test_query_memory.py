@@ -1,7 +1,5 @@
 """Reads of whole collections are priced before they run, and large values are not copied needlessly."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """The comparison of two releases names each unmarked difference and what to write, and nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

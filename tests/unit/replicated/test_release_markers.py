@@ -1,7 +1,5 @@
 """Added values, `on_activation`, changed defaults and migrations, on a state machine without a cluster."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 

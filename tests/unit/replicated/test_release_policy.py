@@ -1,7 +1,5 @@
 """The policy for changed code, the record of a node's releases, and their announcement."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

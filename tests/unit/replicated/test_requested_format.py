@@ -1,7 +1,5 @@
 """A store requests only the library formats that change it."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Annotated, Any

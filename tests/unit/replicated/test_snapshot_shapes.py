@@ -1,14 +1,12 @@
 """Snapshots of states of any shape: consistent with their index, bounded in every step, and compact once restored."""
 
-from __future__ import annotations
-
 import gc
 import random
 import sys
 import tracemalloc
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Annotated, Any, NamedTuple, TypedDict, cast
 
@@ -156,7 +154,7 @@ class Everything(Replicated):
             case 3:
                 self.derived.setdefault(key, Derived([])).items += numbers
             case 4:
-                at = datetime(2030, 1, 1, tzinfo=timezone.utc).astimezone(timezone(timedelta(hours=key % 3)))
+                at = datetime(2030, 1, 1, tzinfo=UTC).astimezone(timezone(timedelta(hours=key % 3)))
                 self.events.setdefault(key, Event(at, [])).user_ids += numbers
             case 5:
                 self.pairs.append(Pair(text, set()))

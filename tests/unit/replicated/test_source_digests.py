@@ -1,7 +1,5 @@
 """The digests of an application's source: what they cover, what they ignore, and when they are unknown."""
 
-from __future__ import annotations
-
 import importlib
 import py_compile
 import runpy

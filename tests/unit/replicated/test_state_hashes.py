@@ -1,7 +1,5 @@
 """The file with the hashes of a node's state (S47, checked replay)."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

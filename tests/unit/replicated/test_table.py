@@ -1,7 +1,5 @@
 """`Table`, and the byte tables under it and under the kit."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import pickle

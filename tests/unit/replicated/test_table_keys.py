@@ -4,7 +4,7 @@ import copy
 import enum
 import pickle
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Annotated, Any, ClassVar, Literal
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -23,7 +23,7 @@ from support.replicated.datastores import Pair
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
 
-UTC = timezone.utc
+UTC = UTC
 NOON = datetime(2030, 6, 1, 12, tzinfo=UTC)
 EAST, WEST = timezone(timedelta(hours=2)), timezone(timedelta(hours=-2))
 
@@ -43,7 +43,7 @@ class Color(str, enum.Enum):
     RED = "red"
 
     @classmethod
-    def _missing_(cls, value: object) -> "Color":
+    def _missing_(cls, value: object) -> Color:
         return cls.RED
 
 

@@ -5,7 +5,7 @@ import random
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from itertools import islice
 from typing import Any, Literal, NewType, get_args, get_origin
 from uuid import UUID
@@ -19,7 +19,7 @@ from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
 from support.replicated.table import small_limits as small_limits
 
-UTC = timezone.utc
+UTC = UTC
 UserId = NewType("UserId", UUID)
 Mixed = Literal["b", "", "a\0", "10", 300, -1, 0, 9]
 

@@ -1,9 +1,7 @@
 """Times in the state keep their zones across snapshots."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
-from datetime import datetime, time, timedelta, timezone, tzinfo
+from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from typing import Any, NamedTuple
 from zoneinfo import ZoneInfo
@@ -29,9 +27,9 @@ TIMES = [
     datetime(1880, 1, 1, tzinfo=PARIS),  # its offset has seconds
     datetime(2024, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
     datetime(2024, 1, 1, tzinfo=timezone(timedelta(hours=1))),
-    datetime(2024, 1, 1, 0, 0, 0, 1, tzinfo=timezone.utc),
+    datetime(2024, 1, 1, 0, 0, 0, 1, tzinfo=UTC),
     datetime(2024, 1, 1, fold=1),
-    datetime(2024, 1, 1, fold=1, tzinfo=timezone.utc),
+    datetime(2024, 1, 1, fold=1, tzinfo=UTC),
 ]
 
 

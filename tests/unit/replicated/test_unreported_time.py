@@ -1,7 +1,5 @@
 """The real alarm clocks of lagging replicas, on a simulated clock, against the real time and the time with a leader."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

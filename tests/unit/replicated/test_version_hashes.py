@@ -1,7 +1,5 @@
 """A version whose results have gained fields is described both exactly and as release 0.2.0 describes it."""
 
-from __future__ import annotations
-
 import sys
 import types
 from typing import Any

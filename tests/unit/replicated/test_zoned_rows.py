@@ -4,7 +4,7 @@ import io
 import zoneinfo
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import datetime, time, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Decimal
 from importlib import resources
 from pathlib import Path
@@ -104,7 +104,7 @@ def stored(replica):
         (datetime, datetime(1880, 1, 1, tzinfo=BERLIN)),  # its offset has seconds
         (datetime, pytz.timezone("Europe/Berlin").localize(datetime(2027, 10, 31, 2, 30), is_dst=True)),
         (datetime, datetime(2027, 3, 24, tzinfo=tz.gettz("Europe/Berlin"))),
-        (list[datetime], [REPEATED, REPEATED.replace(fold=0), datetime(2027, 1, 1), SPRING.astimezone(timezone.utc)]),
+        (list[datetime], [REPEATED, REPEATED.replace(fold=0), datetime(2027, 1, 1), SPRING.astimezone(UTC)]),
         (dict[datetime, tuple[int, bytes]], {SPRING: (10**30, b"\xff")}),
         (Meeting | None, Meeting(REPEATED, 0.5, frozenset("a"))),
         (Counted, Counted(SPRING, 1)),
@@ -158,7 +158,7 @@ def zone_from_file():
     "at",
     [
         datetime(2027, 1, 1, fold=1),
-        datetime(2027, 1, 1, tzinfo=timezone.utc),
+        datetime(2027, 1, 1, tzinfo=UTC),
         datetime(2027, 1, 1, tzinfo=ZoneInfo("UTC")),
         datetime(2027, 1, 1, tzinfo=timezone(timedelta(hours=1), "CET")),
         datetime(2027, 1, 1, tzinfo=zone_from_file()),

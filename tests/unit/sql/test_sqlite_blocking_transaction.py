@@ -1,7 +1,5 @@
 """`health` reports a transaction that blocks other writers for too long, and an operator can end it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """The commands of an `SqliteStore`, without a cluster: what they come to in batches, alone, after a restart and on a thread."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import os

@@ -1,7 +1,5 @@
 """The digests of SQLite databases: only content counts, and a difference is reported with its table and key."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import shutil

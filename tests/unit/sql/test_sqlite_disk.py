@@ -1,7 +1,5 @@
 """The disk space of an SQL node, without a small file system."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path

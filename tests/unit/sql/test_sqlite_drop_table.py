@@ -1,7 +1,5 @@
 """With foreign keys on, `DROP TABLE` never changes the rows of a table that remains."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Deleted rows are erased from the database, and so from later backups."""
 
-from __future__ import annotations
-
 import inspect
 from pathlib import Path
 from typing import Any

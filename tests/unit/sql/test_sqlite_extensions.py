@@ -1,7 +1,5 @@
 """Native extensions on the nodes, with sqlite-vec as the example."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

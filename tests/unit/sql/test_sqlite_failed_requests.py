@@ -1,7 +1,5 @@
 """A failed request leaves no reference cycle, which would keep its data until the next garbage collection."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

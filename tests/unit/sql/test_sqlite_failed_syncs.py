@@ -1,7 +1,5 @@
 """A failed sync stops an SQL node. The tests in `sqlite/src/storage/tests/processes.rs` make the bundled SQLite's fail."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

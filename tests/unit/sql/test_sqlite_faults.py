@@ -1,7 +1,5 @@
 """SQL writes under delayed requests, interrupts, malformed commands and competing writers."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """The library format of an SQL cluster, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The leader runs each write before it is logged, and followers check their results. These tests need no cluster."""
 
-from __future__ import annotations
-
 import inspect
 import sqlite3
 import struct

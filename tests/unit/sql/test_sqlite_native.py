@@ -1,7 +1,5 @@
 """The bundled SQLite gives the results and errors of Python's `sqlite3`."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from contextlib import closing, suppress

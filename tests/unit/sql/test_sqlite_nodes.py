@@ -1,7 +1,5 @@
 """`SqliteStore` on one node."""
 
-from __future__ import annotations
-
 import sqlite3
 import textwrap
 from pathlib import Path

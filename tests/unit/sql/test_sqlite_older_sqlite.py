@@ -1,7 +1,5 @@
 """Logs of statements that an older SQLite wrote replay with the results that they had."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path

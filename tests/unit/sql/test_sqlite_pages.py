@@ -1,7 +1,5 @@
 """One node that logs SQL as pages."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import sqlite3

@@ -1,7 +1,5 @@
 """The memory pool that a node's SQL connections and results share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The `REGEXP` operator, compared with `re`."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

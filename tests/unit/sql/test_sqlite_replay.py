@@ -1,7 +1,5 @@
 """A transaction that has lost the write lock is replayed, if and only if its caller cannot notice."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

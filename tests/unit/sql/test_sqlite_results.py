@@ -1,7 +1,5 @@
 """A large result arrives in batches from one snapshot, whatever happens between them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

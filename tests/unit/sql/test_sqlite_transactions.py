@@ -1,7 +1,5 @@
 """Interactive SQL transactions on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The relays between the nodes of a test cluster."""
 
-from __future__ import annotations
-
 import gc
 import socket
 from contextlib import ExitStack

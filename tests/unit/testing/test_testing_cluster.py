@@ -1,7 +1,5 @@
 """`raft_cluster`, as docs/testing.md describes it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

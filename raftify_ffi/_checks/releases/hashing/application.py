@@ -1,7 +1,5 @@
 """Finds the classes and modules that count as the application's code."""
 
-from __future__ import annotations
-
 import sys
 import typing
 from collections.abc import Callable, Iterator
@@ -20,8 +18,6 @@ from ...._util.module_origins import is_application
 
 PACKAGE: Final = __name__.partition(".")[0]
 _PYDANTIC_PACKAGES: Final = ("pydantic", "pydantic_core")
-
-_T = typing.TypeVar("_T")
 
 
 class Application:
@@ -59,12 +55,12 @@ class Application:
         #: The oldest version that has each of those classes.
         self.since = {cls: one.version for one in reversed(versions) for cls in self._classes_in(one)}
 
-    def once(self, compute: Callable[[Any], _T], subject: object) -> _T:
+    def once[T](self, compute: Callable[[Any], T], subject: object) -> T:
         """Returns `compute(subject)`, which is the same for each command and version that reaches the subject."""
         key = compute, id(subject)
         if key not in self._facts:
             self._facts[key] = subject, compute(subject)  # the reference keeps its id unique
-        return typing.cast(_T, self._facts[key][1])
+        return typing.cast(T, self._facts[key][1])
 
     def _classes_in(self, interface: Interface) -> Iterator[type[Any]]:
         yield from (part.cls for part in interface.parts.values())

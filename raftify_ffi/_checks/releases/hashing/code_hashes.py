@@ -4,8 +4,6 @@ Members exchange fingerprints, and nodes and archives store them. So fields can 
 existing hash is computed must never change: an upgrade of this library would look like a change of the application.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Any, Final

@@ -3,8 +3,6 @@
 `Walk` computes the hashes that every release has, and `VersionWalk` those of `Body.by_version`.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import dis

@@ -9,14 +9,12 @@ and classes, and can be compared across Python versions (`python_quirks.py`). Th
 for code without source, and can only be compared within one Python version.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 import typing
 from collections.abc import Callable, Container, Iterator
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -38,9 +36,6 @@ from .code_walk import VersionWalk, Walk, any_constant, plain_constant
 
 _PYTHON: Final = sys.implementation.cache_tag or ""
 _UNKNOWN: Final = Body(UNKNOWN_HASH, UNKNOWN_HASH, by_version=((0, UNKNOWN_HASH),))
-
-_T = TypeVar("_T")
-_F = TypeVar("_F")
 
 
 def fingerprint_of(
@@ -84,7 +79,7 @@ class _Hasher:
             return dict(self._activations()) if self._interface.cls.__raftify__.before else {}
         return dict([*self._commands(), *self._activations(), *self._defaults()])
 
-    def _inspect(self, name: str, compute: Callable[[], _T], fallback: _F) -> _T | _F:
+    def _inspect[T, F](self, name: str, compute: Callable[[], T], fallback: F) -> T | F:
         try:
             return compute()
         except Exception as error:  # it looks at arbitrary objects

@@ -1,7 +1,5 @@
 """Lists what decides the outcome when a command creates a pydantic model. It is the same for each version of pydantic."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Iterator
 from typing import Annotated, Any, Final

@@ -4,8 +4,6 @@ Release 0.2.0 hashed what its interpreter showed. Its nodes announce and have st
 hash for each of these variants, whichever Python it runs.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The indexes that a datastore declares for one table, and the rules for such a declaration."""
 
-from __future__ import annotations
-
 import copy
 import typing
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The entries of a table's indexes. They follow every write to its rows, including the writes of an undo."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import attrgetter

@@ -4,8 +4,6 @@ A command may hold thousands of rows, and look up thousands. So a lookup encodes
 in the index's fields with the ones that the previous lookup saw.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import compress, count, islice, repeat

@@ -1,7 +1,5 @@
 """Reads the fields of one index from a stored row. It skips the other fields, and runs no code of the application."""
 
-from __future__ import annotations
-
 import functools
 import operator
 from collections.abc import Sequence

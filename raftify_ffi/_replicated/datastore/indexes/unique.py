@@ -1,7 +1,5 @@
 """Checks `Unique` when a command ends, and describes the duplicates that are older than it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from ...._errors import UniqueViolation

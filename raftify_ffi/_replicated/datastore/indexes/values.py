@@ -4,11 +4,9 @@ No encoding is the start of another, so several can be joined. They are never st
 them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, NamedTuple
@@ -37,7 +35,7 @@ _INVERT: Final = bytes(range(255, -1, -1))
 _LONG_INT_BYTES: Final = 127
 _INT_HEADERS: Final = [bytes((0x80 + length,)) for length in range(_LONG_INT_BYTES + 1)]
 
-_FIRST_INSTANT: Final = datetime.min.replace(tzinfo=timezone.utc)
+_FIRST_INSTANT: Final = datetime.min.replace(tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 #: Makes room for the instants before the year 1 in UTC.
 _INSTANT_BIAS: Final = 1 << 62

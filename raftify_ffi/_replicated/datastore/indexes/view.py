@@ -1,7 +1,5 @@
 """Looks rows up by an index, for the application."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

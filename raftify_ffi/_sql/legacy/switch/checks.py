@@ -1,7 +1,5 @@
 """Runs the checks of one file on a thread, and repeats each one only when its result may have changed."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import threading

@@ -5,8 +5,6 @@ and restores the new one in one transaction, so that the write-ahead log holds a
 cluster just takes a snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

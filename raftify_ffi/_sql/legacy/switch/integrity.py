@@ -1,7 +1,5 @@
 """Checks a member's file for damage that a comparison of the rows cannot find: in its pages, and in its indexes."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from pathlib import Path

@@ -4,8 +4,6 @@ SQLite reports most errors in a view or a trigger only when a statement uses it.
 database, where both versions compile a statement for each use.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The node's side of local reads (S40): it tells applications on its host which file to read, and how current it is."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

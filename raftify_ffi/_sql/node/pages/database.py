@@ -1,7 +1,5 @@
 """The database of a node whose log carries pages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib
@@ -10,7 +8,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ...._apply.applier import MachineStopped
 from ...._apply.faults import LocalFault
@@ -34,8 +32,6 @@ from .library import Damaged, NeedsThread
 from .native import Applied, Connection, Database, Reader, Snapshot
 from .reader import PageReader
 from .reindex import rebuild_computed_indexes
-
-C = TypeVar("C", bound=Connection)
 
 #: The first bytes of an entry.
 PAGES_PREFIX: Final = b"\xc1P"
@@ -103,7 +99,7 @@ class PageDatabase(OpenDatabase):
         ):
             return await self.file.workers.write(partial(rebuild_computed_indexes, self.file, self._writer))
 
-    def _with_user_functions(self, connection: C) -> C:
+    def _with_user_functions[C: Connection](self, connection: C) -> C:
         with closing_on_error(connection), connection.ignoring_pool():  # this may be the event loop
             if self._on_connect is not None:
                 self._on_connect(connection)
@@ -124,7 +120,7 @@ class PageDatabase(OpenDatabase):
         entries = [(index, data[at : at + size]) for index, at, size, _, _ in ENTRY.iter_unpack(batch.table)]
         try:
             return _replies(self._applied(self.file.apply(entries, quick=True)))
-        except (NeedsThread, DiskFull):
+        except NeedsThread, DiskFull:
             return self._apply_later(entries)
         except Exception as error:
             return failing_apply(error)

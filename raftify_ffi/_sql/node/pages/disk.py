@@ -1,7 +1,5 @@
 """Keeps a node's database within its disk: truncates the write-ahead log, and makes work wait for room."""
 
-from __future__ import annotations
-
 import asyncio
 import glob
 from collections.abc import Awaitable, Callable, Iterable
@@ -9,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from ...._capacity.host import is_same_disk
 from ...._errors import Closed, DiskFull
@@ -22,8 +20,6 @@ from ...._util.threads import in_thread
 from .file import PageFile
 from .native import DiskUsage, Snapshot
 
-T = TypeVar("T")
-
 _CHECK_INTERVAL_S: Final = 1.0
 _RETRY_DELAY_S: Final = 0.25
 _SNAPSHOT_POLL_INTERVAL_S: Final = 0.02
@@ -35,7 +31,7 @@ def _short_of_space(path: Path) -> str:
     return f"the disk of {escape(str(path))} has too little free space or quota; free some, or enlarge the disk"
 
 
-async def open_when_there_is_room(
+async def open_when_there_is_room[T](
     open_file: Callable[[], Awaitable[T]], path: Path, host: Host, should_wait: Callable[[], bool]
 ) -> T:
     """Pauses the node while `open_file` raises `DiskFull`, for as long as `should_wait` returns true."""
@@ -100,7 +96,7 @@ class DiskKeeper:
             return self._host.fail(error)
         self._report()
 
-    async def write(self, work: Callable[[], T]) -> T:
+    async def write[T](self, work: Callable[[], T]) -> T:
         """Runs work that writes to the file, on a thread. While it raises `DiskFull` without an effect, the node pauses."""
         try:
             has_freed = False
@@ -130,7 +126,7 @@ class DiskKeeper:
         await self.write(partial(self._file.database.require_room_to_restore, head[:100]))
         await self._file.workers.write(partial(self._file.restore, chain([head], chunks)))
 
-    def _with_checkpoints(self, work: Callable[[], T]) -> T:
+    def _with_checkpoints[T](self, work: Callable[[], T]) -> T:
         if self._file.database.is_checkpoint_overdue:
             self._empty_wal()
         result = work()

@@ -1,7 +1,5 @@
 """Reads what a logged transaction has written, without applying it (docs/internals/sql-pages.md)."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec
@@ -33,7 +31,7 @@ def read_note(entry: bytes) -> Note | None:
     size = int.from_bytes(entry[at : at + 4], "little")
     try:
         note = msgspec.msgpack.decode(entry[at + 4 : at + 4 + size], type=_StoredNote)
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None
     return Note(note.pages, note.tables or note.tables_of_schema_change, note.tables is None)
 

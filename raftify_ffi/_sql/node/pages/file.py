@@ -1,7 +1,5 @@
 """One node's committed file, and the threads that use it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """User-defined functions, aggregates and collations, which the bundled SQLite calls back, and native extensions."""
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import itertools

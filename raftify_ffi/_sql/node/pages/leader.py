@@ -3,12 +3,10 @@
 Every command is its own transaction, so any failure is a rejection without an effect. Only damage stops the node.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ...._errors import DiskFull, QuotaExceeded, Refused
 from ...._model.prepare import FULL, WAIT, Fragment, PrepareBatch, Proposal, Reply, Verdict
@@ -27,8 +25,6 @@ from .file import PageFile
 from .library import WRITE_FAILURES, NeedsThread, Stopped
 from .native import PAGE_BYTES, Commit, Writer
 from .space import RoomWait, SpaceRules
-
-T = TypeVar("T")
 
 #: A batch moves to a thread after this long, and at a command of this size.
 _LOOP_TIME_LIMIT_S: Final = 0.01
@@ -88,7 +84,7 @@ class PageLeader(Leader[OpenTransaction]):
                 break
             try:
                 verdicts.append(self._run_command(command, read_texts(command), batch, write))
-            except (NeedsThread, Stopped, DiskFull):
+            except NeedsThread, Stopped, DiskFull:
                 break
             except WRITE_FAILURES as error:
                 verdicts.append(self._rejection(error))
@@ -145,7 +141,7 @@ class PageLeader(Leader[OpenTransaction]):
         except WRITE_FAILURES as error:
             return self._rejection(error)
 
-    def _watched(self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
+    def _watched[T](self, run: Callable[..., T], *arguments: object, deadline: float | None) -> T:
         """Makes a call of the writer that stops if its transaction is cancelled or the node stops."""
         with RunningSql(self._watchdog, self._writer, self._interruption):
             return run(*arguments, None if deadline is None else max(0.0, deadline - time.monotonic()))

@@ -1,7 +1,5 @@
 """The binding of the bundled SQLite: sends it requests, receives its callbacks, and converts its failures to exceptions."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

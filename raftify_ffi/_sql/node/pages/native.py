@@ -8,8 +8,6 @@ SQL that fails raises `Refused`, with the class and message that the `sqlite3` m
 the position of the `statement` if one was running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

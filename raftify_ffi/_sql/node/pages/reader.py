@@ -1,7 +1,5 @@
 """A connection for queries, on the bundled SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -45,7 +43,7 @@ class PageReader(Reader):
     def run_on_loop(self, query: SessionQuery) -> bytes | None:
         try:
             return self._query(query, quick=True)
-        except (NeedsThread, Stopped, Damaged):
+        except NeedsThread, Stopped, Damaged:
             return None
 
     def run(self, query: SessionQuery, must_stop: Callable[[], str]) -> bytes:

@@ -4,8 +4,6 @@ Functions such as `round` differ between versions, so after the switch a query c
 node changes only its own file here, before the leader's is copied to the others (S35, switch).
 """
 
-from __future__ import annotations
-
 import glob
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The leader's rules for disk space (S38) and the state quota (S28): what a write may use, and when it waits."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """Sizes the batches of `bulk_create`, `bulk_update` and `delete`, so that each statement fits in one request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The system checks: settings that would block the site, nodes without Django's SQL functions, and the local node."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor

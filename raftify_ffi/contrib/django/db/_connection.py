@@ -1,7 +1,5 @@
 """The DB-API connection and cursor behind Django's own."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping

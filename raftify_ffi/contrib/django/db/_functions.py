@@ -1,7 +1,5 @@
 """The SQL functions that Django's SQLite backend expects. They come from the installed Django, and run on the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

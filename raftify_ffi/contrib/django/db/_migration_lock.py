@@ -12,8 +12,6 @@ A command takes the lock at its first write. If the queries that it has run unti
 starts again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 import threading
@@ -22,7 +20,7 @@ import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.core.management import CommandError
 from django.core.management.commands import migrate
@@ -41,7 +39,6 @@ from ...._util.escape import escape
 from ...._util.frameworks import patch
 from ._settings import is_ours
 
-T = TypeVar("T")
 logger = package_logger("raftify.django")
 
 TABLE: Final = "raftify_migration_lock"
@@ -151,7 +148,7 @@ def _read(db: dbapi.Connection, columns: str) -> Any:
     return db.execute(_EXISTS).fetchone() and db.execute(f"SELECT {columns} FROM {TABLE}").fetchone()
 
 
-def _exclusively(connection: Any, step: Callable[[], T], report: Callable[[str], object] = logger.warning) -> T:
+def _exclusively[T](connection: Any, step: Callable[[], T], report: Callable[[str], object] = logger.warning) -> T:
     """Runs a step as if no other host migrated meanwhile. It may run again, but only before it has written."""
     if not is_ours(connection) or connection.migration_lock:
         return step()

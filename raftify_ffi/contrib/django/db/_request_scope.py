@@ -4,8 +4,6 @@ The scope belongs to the thread or greenlet, as Django's connections do. Under A
 that runs the request's queries, but in a task of their own, so a context variable would not reach the view.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

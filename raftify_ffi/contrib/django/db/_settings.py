@@ -1,7 +1,5 @@
 """Turns an entry of `DATABASES` into the URL of its cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final

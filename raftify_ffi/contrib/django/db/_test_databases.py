@@ -1,7 +1,5 @@
 """The databases of `manage.py test`. Each is a temporary node, and so is each clone for `--parallel`."""
 
-from __future__ import annotations
-
 import atexit
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Django's SQLite backend, on the connections of `raftify_ffi.dbapi`."""
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import sys

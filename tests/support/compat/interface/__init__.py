@@ -3,8 +3,6 @@
 `data/interface/` holds those of commits whose programs keep working, each with its C header; `system/compat/test_interface.py` looks whether they do.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from support.locations import ROOT

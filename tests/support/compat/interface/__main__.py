@@ -4,8 +4,6 @@ C header alone.
 Its package and header are taken out of git and described by the code that also compares. The library is today's: it serves them all.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a program would trip over that was written when the interface was as it was recorded."""
 
-from __future__ import annotations
-
 import ast
 import functools
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """What a script sees of `raftify_cli`: commands with their arguments, options, exit codes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

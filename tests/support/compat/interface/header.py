@@ -1,7 +1,5 @@
 """What a program in C sees of `raftify.h`: constants, structs field by field, functions by their types."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

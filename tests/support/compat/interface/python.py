@@ -4,8 +4,6 @@ A name is the way to it: `raftify_ffi.Raft.members.add` is a method of what the 
 one of what that call returns. So the classes in between may be renamed and moved.
 """
 
-from __future__ import annotations
-
 import ast
 import enum
 import functools
@@ -174,7 +172,7 @@ def _own(kind: type) -> dict[str, Any]:
 def _assigned(kind: type) -> Iterator[str]:
     try:
         source = textwrap.dedent(inspect.getsource(kind))
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return
     for node in ast.walk(ast.parse(source)):
         match node:

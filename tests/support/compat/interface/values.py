@@ -4,8 +4,6 @@ A program may unpack a named tuple, so its length and order are fixed. A subclas
 each keeps its built-in type, or the methods and fields of its class.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import typing

@@ -1,7 +1,5 @@
 """The command line: `python -m support.simulators.kit --seeds 20000`."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

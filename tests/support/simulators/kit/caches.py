@@ -1,7 +1,5 @@
 """The workload for caches and for the quotas of prefixes and of the cluster. The leader's real rules judge its commands."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Regression cases: failing runs that are saved as JSON files in `cases/`, and that the tests replay."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The workload for docs/kit/channels.md."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -4,8 +4,6 @@ It keeps the promises of docs/guarantees.md and nothing more. Concurrent command
 abandoned command may be applied much later, results get lost, and a deposed leader finds out late.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections import Counter

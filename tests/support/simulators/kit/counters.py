@@ -1,7 +1,5 @@
 """The workload for counters and sets, with their watches and listings. It also runs `Windows`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -4,8 +4,6 @@ Every written value is unique, so the log shows when each write took effect. A h
 took effect during its call, and each read returned a state that existed during its call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The workload for groups, and for the watches of groups and elections."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

@@ -1,7 +1,5 @@
 """The code that believes it holds a lease, for the checks that locks and jobs share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

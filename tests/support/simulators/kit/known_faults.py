@@ -1,6 +1,5 @@
 """Faults that the kit once had, or could easily have. Each can be put back, to show that the simulator finds it."""
 
-from __future__ import annotations
 import __future__
 
 import inspect

@@ -1,7 +1,5 @@
 """Workloads whose workers and holders outlast their leases, and then act on what may belong to another by now."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The workload for docs/kit/rate-limits.md."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

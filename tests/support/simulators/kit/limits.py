@@ -1,7 +1,5 @@
 """The kit's size limits, and the small values that a run may give them. A few clients never reach the real ones."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Workloads for docs/kit/locks.md, and the model that checks its promises."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass

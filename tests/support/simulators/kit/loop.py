@@ -1,7 +1,5 @@
 """An event loop with virtual time, on which several simulated processes can be paused and resumed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import heapq

@@ -1,7 +1,5 @@
 """The path between a process and the simulated cluster: delays, outages, deadlines and the session."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """`Profile`: the conditions of one run. It is drawn from a seed, and can be saved as JSON."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -1,13 +1,11 @@
 """A workload for several queues, batches, TTLs, dates, stalls, purges, listings and timer options, in async and
 blocking code."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 
 from msgspec import msgpack
@@ -182,7 +180,7 @@ class QueueGroups:
         times = {"delay": choose([0, 0, 1.5]), "ttl": choose([None, None, TTL_S])}
         # After the leader's clock was set back, a date would not arrive within the run.
         if self.world.cluster.format >= 3 and not self.world.profile.has("clock") and self.random.random() < 0.25:
-            times.update(delay=0, at=datetime.fromtimestamp(EPOCH + self.world.now + choose([-1, 1, 12]), timezone.utc))
+            times.update(delay=0, at=datetime.fromtimestamp(EPOCH + self.world.now + choose([-1, 1, 12]), UTC))
         return {"priority": choose([0, 1]), "attempts": choose([5, 2000]), **times}
 
     async def _produce(self, client: Client) -> None:

@@ -1,11 +1,9 @@
 """A workload for docs/kit/queues.md, and the model that checks its promises."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from msgspec import msgpack
 
@@ -165,7 +163,7 @@ class Queues:
         self.workers: list[tuple[Client, asyncio.Task]] = []
         self.has_timers = self.random.random() < 0.3
         self.is_launch_set = False
-        self.launch = datetime.fromtimestamp(EPOCH + world.now + 5, timezone.utc)
+        self.launch = datetime.fromtimestamp(EPOCH + world.now + 5, UTC)
         if self.has_timers:
             world.cluster.observers.append(self._check_launch)
 

@@ -1,7 +1,5 @@
 """What docs/reference/quota.md promises for a state that has reached its quota."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

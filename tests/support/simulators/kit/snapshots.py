@@ -1,7 +1,5 @@
 """Snapshots that are still being written while commands are applied. None of those commands may leak into them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from itertools import zip_longest

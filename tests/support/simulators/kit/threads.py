@@ -1,7 +1,5 @@
 """Runs code that uses the blocking handles. Its thread and the event loop take turns, so the run stays deterministic."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

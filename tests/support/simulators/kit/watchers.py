@@ -1,7 +1,5 @@
 """The checks that all watches share: they yield only real values, in order and without repeats, and they keep up."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 

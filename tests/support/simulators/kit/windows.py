@@ -1,7 +1,5 @@
 """The calls for a dict's rate limit windows and for `replace`, and their model. They run beside counters and sets."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import Counter

@@ -1,11 +1,8 @@
 """One simulated run: its random profile, its clients, and the faults that are injected into it."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random
-import sys
 from collections.abc import Callable
 
 from raftify_ffi import InvalidArgument, RaftError, Refused, kit
@@ -99,9 +96,7 @@ class World:
 
     def _check_cancelled(self, client: Client, task: asyncio.Task, cancelled_at: float) -> None:
         # Python 3.10 merges two cancellations of the same turn, such as this one and that of a lost lease.
-        if sys.version_info < (3, 11):
-            self.cancel(client, task)
-        elif client.resumed_at < cancelled_at:
+        if client.resumed_at < cancelled_at:
             assert task.done(), f"{client.name} has swallowed a cancellation: {task}"
 
     # ---- what clients may rely on
