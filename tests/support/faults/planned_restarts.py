@@ -158,7 +158,7 @@ def check_planned_restarts(directory, seed, size, older_environment=None):
                 writers.command_seconds = rng.choice([0.001, 0.01])
                 step()
             if older_environment:
-                # Older releases do not keep the promise about changed commands.
+                # The previous release does not keep the promise about changed commands.
                 operator.releases = [release()]
                 operator.restart_one_by_one()
             operator.change_command()

@@ -1,4 +1,4 @@
-"""A node whose class has a marked `on_alarm`, as release 0.5.0 allows. It stops gracefully on SIGTERM.
+"""A node whose class has a marked `on_alarm`. It stops gracefully on SIGTERM.
 
 bell_node.py ID PEERS SETTINGS CLASS_VERSION
 """

@@ -1,4 +1,4 @@
-"""Overloads a cluster of `costly_node.py`, and prints the outcomes and the applied commands. It also runs on 0.6.0.
+"""Overloads a cluster of `costly_node.py`, and prints the outcomes and the applied commands. It also runs on the previous release.
 
 burst_client.py ADDR plain|session FIRST_NUMBER
 """

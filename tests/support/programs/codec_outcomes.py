@@ -1,13 +1,12 @@
 """Prints what a class does with generated types, values and calls, one outcome per line.
 
-It also runs on 0.6.0. With the same `PYTHONHASHSEED`, the output must not depend on the release.
+It also runs on the previous release. With the same `PYTHONHASHSEED`, the output must not depend on the release.
 
 Usage: codec_outcomes.py basic | unions | FIRST_SEED COUNT
 """
 
 import asyncio
 import hashlib
-import importlib.util
 import inspect
 import logging
 import random
@@ -19,10 +18,6 @@ from typing import Annotated, Any
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
-if importlib.util.find_spec("raftify_ffi._replicated.definition") is None:  # the module paths of 0.6.0
-    for folder, module in (("definition", "replicated"), ("machine", "machine")):
-        moved = importlib.import_module(f"raftify_ffi._replicated.{module}")
-        sys.modules[f"raftify_ffi._replicated.{folder}.{module}"] = moved
 
 from msgspec import Raw, msgpack
 
@@ -33,8 +28,8 @@ from support.replicated.generated_types import fingerprint
 from support.replicated.replica import Replica
 from support.replicated.seeded_types import Sample, basic_types, mutated, nested_type, scalar_unions
 
-#: The newest library format of 0.6.0.
-NEWEST_FORMAT = 6
+#: The newest library format of the previous release.
+NEWEST_FORMAT = 9
 VALUES_PER_STAGE = 4
 MUTATIONS_PER_VALUE = 4
 #: More than the first batch of a snapshot.

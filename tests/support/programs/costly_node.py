@@ -1,4 +1,4 @@
-"""A byte store with costly commands, which also runs on release 0.6.0.
+"""A byte store with costly commands, which also runs on the previous release.
 
 A query blocks the event loop while the file `block-ID` exists.
 """

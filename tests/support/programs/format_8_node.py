@@ -66,32 +66,6 @@ class Calendar(Replicated, version=2, before=OldCalendar, atomic=True):
         return [*(f"{one.at} {one.at.tzinfo}" for one in self.meetings.values()), *map(repr, self.openings.values())]
 
 
-class OldDiary(Replicated, name="Diary"):
-    last: Meeting | None = None
-
-    @command
-    def plan(self, zone: str) -> None:
-        self.last = meeting_in(zone)
-
-
-class Diary(Replicated, version=2, before=OldDiary):
-    """Its migration adds a table with times, and keeps the field that has one."""
-
-    last: Meeting | None = None
-    meetings: Table[int, Meeting]
-
-    def __init__(self) -> None:
-        self.meetings = Table()
-
-    def upgrade(self, old: OldDiary) -> None:
-        self.last = old.last
-        self.meetings = Table()
-
-    @query
-    def zone(self) -> str:
-        return str(self.last and self.last.at.tzinfo)
-
-
 class Status(str, enum.Enum):
     OPEN = "open"
 

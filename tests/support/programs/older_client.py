@@ -1,4 +1,4 @@
-"""A client that proposes each line of its standard input and prints the result, written for the release 6caa62d: it may use no later name.
+"""A client that proposes each line of its standard input and prints the result. It may only use names that the previous release has.
 
 older_client.py ADDRESS...
 """

@@ -1,4 +1,4 @@
-"""A client that writes continuously to a kit or SQL cluster. It may only use names that release 5ebaf16 has.
+"""A client that writes continuously to a kit or SQL cluster. It may only use names that the previous release has.
 
 older_load.py kit|sql NAME ADDRESS...
 

@@ -1,4 +1,4 @@
-"""A node that numbers its commands, written for the release 6caa62d: it may use no later name. It stops on SIGTERM.
+"""A node that numbers its commands, and stops on SIGTERM. It may only use names that the previous release has.
 
 older_node.py ID PEERS SETTINGS
 """
@@ -26,7 +26,6 @@ class Numbered:
         self.count = int(snapshot)
 
     def state_digest(self) -> bytes:
-        """Older releases ignore this method."""
         return self.snapshot()
 
 
@@ -34,7 +33,6 @@ async def main() -> None:
     node_id = int(sys.argv[1])
     peers = {int(number): addr for number, addr in json.loads(sys.argv[2]).items()}
     settings = json.loads(sys.argv[3])
-    del settings["hung_program"]  # a later setting
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with Raft.build(node_id, peers[node_id], Numbered(), Config.from_dict(settings), peers):

@@ -1,4 +1,4 @@
-"""A node of an SQL cluster, which shuts down gracefully on SIGTERM. It may only use names that release 5ebaf16 has.
+"""A node of an SQL cluster, which shuts down gracefully on SIGTERM. It may only use names that the previous release has.
 
 older_sql_node.py ID PEERS SETTINGS
 """

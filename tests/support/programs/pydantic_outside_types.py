@@ -1,4 +1,4 @@
-"""Prints the hashes, bytes and outcomes of classes that use pydantic, but declare no model. It also runs on 0.7.0."""
+"""Prints the hashes, bytes and outcomes of classes that use pydantic, but declare no model. It also runs on the previous release."""
 
 import asyncio
 import sys
@@ -13,15 +13,10 @@ from pydantic import BaseModel, Field, PositiveInt
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from raftify_ffi import Json, Replicated, Table, command
+from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.versions.requested_format import requested_format
 from support.replicated.replica import Replica
-
-try:
-    from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
-except ModuleNotFoundError:  # the module path up to 0.8.0
-    from raftify_ffi._replicated.releases.hashing.fingerprint import fingerprint_of
 
 
 class Rule(BaseModel, frozen=True):
@@ -109,8 +104,8 @@ def show(replica: Replica, method: Any, *arguments: Any) -> None:
 
 async def main() -> None:
     code = fingerprint_of(versions_of(Hall))
-    announced = msgspec.json.encode(code.to_array() if hasattr(code, "to_array") else code)  # 0.8.0 lacks that method
-    print(hash_of(versions_of(Hall)[1]).hex(), announced.decode(), requested_format(Hall))
+    announced = msgspec.json.encode(code.to_array())
+    print(hash_of(versions_of(Hall)[1]).hex(), announced.decode())
     for format in (1, 2, 7):
         replica = Replica(Hall, format=format)
         show(replica, Hall.book, Seat(row=1), -1)

@@ -1,4 +1,4 @@
-"""Programs that were written for a recorded commit keep working: no name that they use has gone or
+"""Programs that were written for the previous release keep working: no name that they use has gone or
 changed its meaning."""
 
 import os
@@ -11,30 +11,21 @@ import pytest
 from raftify_ffi._ffi.library import library_path
 from support.compat import interface
 from support.compat.interface import changes
+from support.compat.older_releases import PREVIOUS_RELEASE
 from support.locations import PROGRAMS, ROOT
 from support.running.processes import free_ports, run_command
 
-RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
-#: Release 0.3.0 gave `TimerInfo` a tenth field. Its programs unpack ten, so that cannot be undone.
-CHANGED_SINCE = {"f1f01b3": "tuple raftify_ffi.kit.TimerInfo"}
 
-
-@pytest.mark.parametrize("commit", RECORDED)
-def test_what_was_written_against_it_finds_every_name_as_it_was(commit: str) -> None:
-    recorded = interface.read((interface.RECORDED / f"{commit}.txt").read_text(encoding="utf-8"))
-    recorded.pop(CHANGED_SINCE.get(commit), None)
-    # Release 0.5.0 lifted this limit on purpose.
-    recorded = {
-        name: text.replace("trailing_entries=10000,", "trailing_entries=1000000000,") for name, text in recorded.items()
-    }
+def test_what_was_written_against_it_finds_every_name_as_it_was() -> None:
+    recorded = interface.read((interface.RECORDED / f"{PREVIOUS_RELEASE}.txt").read_text(encoding="utf-8"))
     # The old default let edited code rewrite acknowledged commands.
     recorded = {name: text.replace("changed_code='report'", "changed_code='refuse'") for name, text in recorded.items()}
     declared = (ROOT / "include" / "raftify.h").read_text(encoding="utf-8")
     broken = changes.broken(recorded, declared)
-    assert not broken, f"programs written against {commit} break:\n" + "\n".join(broken)
+    assert not broken, f"programs written against {PREVIOUS_RELEASE} break:\n" + "\n".join(broken)
 
 
-@pytest.mark.parametrize("header", [*RECORDED, "today"])
+@pytest.mark.parametrize("header", [PREVIOUS_RELEASE, "today"])
 def test_a_program_in_c_that_was_compiled_with_its_header_runs_with_this_library(header: str, tmp_path: Path) -> None:
     if shutil.which("cc") is None:
         pytest.skip("there is no C compiler")

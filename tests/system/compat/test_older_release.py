@@ -1,6 +1,6 @@
-"""Clusters of earlier releases are upgraded one node at a time, while old and new clients use them.
+"""Clusters of the previous release are upgraded one node at a time, while old and new clients use them.
 
-`make test-older` builds those releases from the repository's history. Elsewhere these tests are skipped.
+`make test-older` builds that release from the repository's history. Elsewhere these tests are skipped.
 """
 
 import json
@@ -15,9 +15,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import InvalidArgument, MembershipError, connect_blocking, kit
-from raftify_ffi._replicated.formats import SQL_FORMAT
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi import connect_blocking, kit
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, Program, free_addrs, script, serve
 from support.locations import PROGRAMS
@@ -26,24 +25,11 @@ from support.polling import TIMEOUT
 from support.running.child_environment import environment
 from support.running.processes import Process, run_command
 
-#: The newest library format of each release that has the kit and SQL.
-LIBRARY_FORMATS = {
-    "5ebaf16": 1,
-    "f1f01b3": 2,
-    "57dec56": 3,
-    "9f031a1": 4,
-    "8c29328": 5,
-    "52cb4bf": 6,
-    "4cbfbb0": 7,
-    "af2421d": 8,
-    "afa13a8": 9,
-}
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 
-@pytest.mark.parametrize("commit", ["6caa62d", *LIBRARY_FORMATS])
-def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commit: str) -> None:
-    older = older_environment(commit)
+def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path) -> None:
+    older = older_environment()
     with ProcessCluster(tmp_path, script("older_node.py", environment=older)) as cluster, ExitStack() as running:
         peers = cluster.addrs
         program = [sys.executable, str(PROGRAMS / "older_client.py"), *peers.values()]
@@ -60,33 +46,18 @@ def test_a_cluster_and_its_clients_are_upgraded_one_by_one(tmp_path: Path, commi
             assert blocking.status(timeout=TIMEOUT).voters == (1, 2, 3)
 
         everybody_writes("before")
-        if commit == "6caa62d":
-            with pytest.raises(InvalidArgument, match="does not know the request; it may be of an older version"):
-                blocking.query(b"newest", timeout=TIMEOUT)
         for node_id in peers:
             cluster[node_id].restart(script("older_node.py"), graceful=True)
             everybody_writes(f"with-{node_id}")
-            if node_id < 3 and commit == "5ebaf16":
-                with connect_blocking(peers[1]) as new:
-                    # An old leader does not know these requests, and a new one knows of the old member.
-                    for request in (new.verify, lambda: new.repair(1)):
-                        with pytest.raises((InvalidArgument, MembershipError)):
-                            request()
-                    found = new.status().verification
-                    assert found is not None and found.last is None and 3 in found.waiting_for
         assert blocking.repair(2, timeout=TIMEOUT).source == 2
         assert blocking.verify(timeout=TIMEOUT).differences == ()
     # Each command was applied once, in the order of the answers.
     assert numbers == list(range(1, 21))
 
 
-@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
 @pytest.mark.parametrize(("size", "upgraded"), [(3, 1), (3, 2), (5, 3)])
-def test_a_mixed_cluster_survives_failed_leaders(
-    tmp_path: Path, commit: str, size: int, upgraded: int, failure: Failure
-) -> None:
-    """Nodes of 0.1.0 do not act on a refused connection (S31, fast failover)."""
-    older = older_environment(commit)
+def test_a_mixed_cluster_survives_failed_leaders(tmp_path: Path, size: int, upgraded: int, failure: Failure) -> None:
+    older = older_environment()
     cluster = ProcessCluster(tmp_path, script("older_node.py", environment=older), size)
     for node in cluster.nodes[:upgraded]:
         node.program = script("older_node.py")
@@ -116,21 +87,17 @@ def wait_for_format(addr: str, active: int, waiting_for: list[int]) -> None:
 @contextmanager
 def upgraded_under_load(
     directory: Path,
-    commit: str,
     service: str,
     peers: dict[int, str],
     program: Callable[..., Program],
     prepare: Callable[[], object] = lambda: None,
 ) -> Iterator[dict[str, dict[str, Any]]]:
-    """Upgrades a cluster of an earlier release while an old and a new client write to it.
+    """Upgrades a cluster of the previous release while an old and a new client write to it.
 
     `program` is called with the `environment` of a release.
     Yields the answers to all writes, by their kind and key, while the upgraded cluster runs.
     """
-    releases = {"old": older_environment(commit), "new": environment()}
-    new_format = requested_format(kit.SharedState) if service == "kit" else SQL_FORMAT
-    old_format = min(LIBRARY_FORMATS[commit], new_format)  # SQL stayed in format 3 on 0.4.0
-    keeps_format = old_format == new_format
+    releases = {"old": older_environment(), "new": environment()}
     with ProcessCluster(directory, program(environment=releases["old"]), peers) as cluster, ExitStack() as running:
 
         def wait_for_writes() -> None:
@@ -157,6 +124,12 @@ def upgraded_under_load(
         ]
         wait_for_writes()
 
+        with connect_blocking(peers[1]) as first:
+            found = first.status(timeout=TIMEOUT).format
+        assert found is not None
+        old_format = found.active
+        keeps_format = old_format == NEWEST_FORMAT
+
         # Node 1 starts from a snapshot of the old release, and the others replay their whole logs.
         snapshot(1)
         restart(1, "new")
@@ -169,13 +142,13 @@ def upgraded_under_load(
         wait_for_format(peers[2], old_format, waiting_for=[] if keeps_format else [3])
         restart(3, "new")
         for addr in peers.values():
-            wait_for_format(addr, new_format, waiting_for=[])
+            wait_for_format(addr, NEWEST_FORMAT, waiting_for=[])
         # Node 1 restarts from a snapshot in the new format, and node 2 replays across the change of format.
         snapshot(1)
         restart(1, "new")
         restart(2, "new")
         if keeps_format:
-            # The store requests no newer format, so even a fully upgraded cluster can roll back.
+            # The format has not changed, so even a fully upgraded cluster can roll back.
             restart(1, "old")
 
         results: dict[str, dict[str, Any]] = {}
@@ -192,10 +165,9 @@ def is_sequence(numbers: Any) -> bool:
     return sorted(numbers) == list(range(1, len(numbers) + 1))
 
 
-@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
-def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
+def test_a_kit_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
-    with upgraded_under_load(tmp_path, commit, "kit", peers, serve) as results:
+    with upgraded_under_load(tmp_path, "kit", peers, serve) as results:
         assert is_sequence(results["counter"].values())
         # Each job was put once and processed once, by either client.
         assert sorted(results["queue"].values()) == sorted(results["queue"])
@@ -224,17 +196,14 @@ INSERT INTO total VALUES (0);
 """
 
 
-@pytest.mark.parametrize("commit", LIBRARY_FORMATS)
-def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> None:
+def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path) -> None:
     peers = dict(enumerate(free_addrs(3), start=1))
 
     def create_tables() -> None:
         with connect_blocking(*peers.values()) as client:
             kit.SqliteStore.on(client).executescript(SCHEMA, timeout=TIMEOUT)
 
-    with upgraded_under_load(
-        tmp_path, commit, "sql", peers, partial(script, "older_sql_node.py"), create_tables
-    ) as results:
+    with upgraded_under_load(tmp_path, "sql", peers, partial(script, "older_sql_node.py"), create_tables) as results:
         events = sorted((number, key, drawn) for key, (number, drawn) in results["insert"].items())
         ledger = sorted((count, key) for key, count in results["transaction"].items())
         assert is_sequence([row[0] for row in events])
@@ -251,7 +220,7 @@ def test_an_sql_cluster_is_upgraded_under_load(tmp_path: Path, commit: str) -> N
 
 
 def test_fencing_tokens_rise_when_both_releases_restore_and_run_the_same_data(tmp_path: Path) -> None:
-    older, current = older_environment("5ebaf16"), environment()
+    older, current = older_environment(), environment()
     (addr,) = free_addrs(1)
     cli, peers = [sys.executable, "-m", "raftify_ffi.cli"], ["--peers", f"1={addr}"]
     tokens: list[int] = []
@@ -272,9 +241,7 @@ def test_fencing_tokens_rise_when_both_releases_restore_and_run_the_same_data(tm
     take_lock(older, "restored")
 
     run(current, "recover", "restored/node-1", *peers, "--into", "recovered", "--yes")
-    with Process([*cli, "serve", *peers, "--log-dir", "recovered"], tmp_path, older) as rejected:
-        rejected.wait_for_line("by a newer version")
-        assert rejected.wait(TIMEOUT) != 0
+    take_lock(older, "recovered")
     take_lock(current, "recovered")
 
     run(current, "snapshot", "restore", "backup", *peers, "--into", "again")

@@ -1,4 +1,4 @@
-"""A class whose results have gained fields runs beside release 0.2.0, which hashes that version differently."""
+"""A class whose results have gained fields runs beside the previous release."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +17,7 @@ NEW = release(2)
 
 
 def program(is_upgraded: bool, version: int = 2) -> Program:
-    variables = environment() if is_upgraded else older_environment("f1f01b3")
+    variables = environment() if is_upgraded else older_environment()
     return script("evolving_node.py", str(version), environment=variables, snapshot_entries=10, trailing_entries=0)
 
 
@@ -41,7 +41,7 @@ def activate(node: ProcessNode) -> None:
 
 
 @pytest.mark.parametrize("first_version", [1, 2], ids=["activated", "bootstrapped"])
-@pytest.mark.parametrize("is_upgraded", [False, True], ids=["by 0.2.0", "by this release"])
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["by the previous release", "by this release"])
 def test_both_releases_lead_follow_and_open_the_directories_of_the_other(
     tmp_path: Path, is_upgraded: bool, first_version: int
 ) -> None:

@@ -1,4 +1,4 @@
-"""A class with a marked `on_alarm` and a part runs unchanged beside release 0.5.0."""
+"""A class with a marked `on_alarm` and a part runs unchanged beside the previous release."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +17,7 @@ Bell = bell_class(2)
 
 
 def program(is_upgraded: bool, version: int = 2) -> Program:
-    variables = environment() if is_upgraded else older_environment("8c29328")
+    variables = environment() if is_upgraded else older_environment()
     return script("bell_node.py", str(version), environment=variables)
 
 
@@ -31,11 +31,12 @@ def ring_on_each_node(cluster: ProcessCluster) -> None:
         assert node.status().error is None
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True], ids=["created by 0.5.0", "created by both releases"])
+@pytest.mark.parametrize(
+    "is_upgraded", [False, True], ids=["created by the previous release", "created by both releases"]
+)
 def test_a_member_of_the_other_release_starts_with_an_empty_directory(tmp_path: Path, is_upgraded: bool) -> None:
     with ProcessCluster(tmp_path, program(is_upgraded), start=False) as cluster:
         cluster[1].start(settle=False)
-        # If all founders ran this release, the new cluster would start in format 9, because the class has alarms.
         cluster[2].start(program(is_upgraded=False), settle=False)
         cluster[3].start(program(not is_upgraded))
         ring_on_each_node(cluster)

@@ -1,4 +1,4 @@
-"""Bytes, results, errors, restored values and digests equal those of 0.6.0, which `make test-older` builds."""
+"""Bytes, results, errors, restored values and digests equal those of the previous release, which `make test-older` builds."""
 
 import sys
 from collections import Counter
@@ -10,7 +10,6 @@ from support.locations import PROGRAMS
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
-RELEASE = "52cb4bf"
 TYPES_PER_SEED = 50
 TIMEOUT = 300
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(2 * TIMEOUT)]
@@ -23,18 +22,12 @@ def outcomes(variables: dict[str, str], arguments: tuple[str, ...]) -> list[str]
     return result.stdout.splitlines()
 
 
-def with_current_query_error(line: str) -> str:
-    """The error of a query no longer says that it was applied. That of a command is its outcome, and must not change."""
-    _, step, *_ = line.split("\t")
-    return line.replace("was applied, but its", "is a query, and its") if step == "query" else line
-
-
 def compare_releases(*arguments: str) -> Counter[tuple[str, ...]]:
     """Returns how often each step has succeeded and failed."""
-    older = outcomes(older_environment(RELEASE), arguments)
+    older = outcomes(older_environment(), arguments)
     current = outcomes(environment(), arguments)
     for line, expected in zip(current, older, strict=True):
-        assert line == with_current_query_error(expected)
+        assert line == expected
 
     counts = Counter(tuple(line.split("\t")[1:3]) for line in current)
     for step in ("write", "read", "result", "query", "client", "row", "snapshot"):
@@ -43,15 +36,15 @@ def compare_releases(*arguments: str) -> Counter[tuple[str, ...]]:
     return counts
 
 
-def test_each_scalar_container_and_record_behaves_as_in_0_6_0() -> None:
+def test_each_scalar_container_and_record_behaves_as_in_the_previous_release() -> None:
     compare_releases("basic")
 
 
-def test_each_union_of_two_scalars_behaves_as_in_0_6_0() -> None:
+def test_each_union_of_two_scalars_behaves_as_in_the_previous_release() -> None:
     compare_releases("unions")
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_nested_types_behave_as_in_0_6_0_before_and_after_an_activation(seed: int) -> None:
+def test_nested_types_behave_as_in_the_previous_release_before_and_after_an_activation(seed: int) -> None:
     counts = compare_releases(str(seed * TYPES_PER_SEED), str(TYPES_PER_SEED))
     assert counts["activate", "ok"]

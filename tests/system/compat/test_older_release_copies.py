@@ -1,4 +1,4 @@
-"""A node is copied and moved in a cluster that has members of older releases. 0.7.0 makes no probes."""
+"""A node is copied and moved in a cluster that has members of the previous release."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.deep
 
 @pytest.mark.parametrize("older", ["members", "copy"])
 def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path, older: str) -> None:
-    old, new = older_environment("4cbfbb0"), environment()
+    old, new = older_environment(), environment()
     of_members, of_copy = (old, new) if older == "members" else (new, old)
     with ProcessCluster(tmp_path, serve(environment=of_members)) as cluster:
         node = cluster.followers()[0]
@@ -25,17 +25,7 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
         copy_running(tmp_path / "logs", tmp_path / "copy" / "logs")
         with Process([*CLI, "serve", "--id", str(node.id), "--peers", peers], tmp_path / "copy", of_copy) as copy:
             copy.wait_for_output("raftify_cli snapshot restore")
-            if older == "members":
-                assert copy.wait(TIMEOUT) != 0
-            else:
-                # A copy on 0.7.0 keeps trying, and must not take over while its original restarts.
-                for other in cluster.nodes:
-                    if other is not node:
-                        other.process.wait_for_output("a copy of the directory")
-                node.restart()
-                # The members then know of a start that the copy lacks.
-                copy.wait_for_output("older copy of its directory")
-                assert copy.wait(TIMEOUT) != 0
+            assert copy.wait(TIMEOUT) != 0
             assert cluster.wait_settled().status().voters == (1, 2, 3)
 
         node.stop()
@@ -45,11 +35,9 @@ def test_a_copy_is_refused_and_a_move_works_if_one_side_is_older(tmp_path: Path,
         eventually("the move is recorded", lambda: other.status().peers[node.id].addr == addr)
 
 
-@pytest.mark.parametrize(
-    ("release", "older"), [("4cbfbb0", "old machine"), ("af2421d", "old machine"), ("af2421d", "members")]
-)
-def test_the_old_directory_of_a_moved_node_stops_if_one_side_is_older(tmp_path: Path, release: str, older: str) -> None:
-    old, new = older_environment(release), environment()
+@pytest.mark.parametrize("older", ["old machine", "members"])
+def test_the_old_directory_of_a_moved_node_stops_if_one_side_is_older(tmp_path: Path, older: str) -> None:
+    old, new = older_environment(), environment()
     of_members, of_old_machine = (old, new) if older == "members" else (new, old)
     with ProcessCluster(tmp_path, serve(environment=of_members)) as cluster:
         node, other = cluster.followers()

@@ -1,4 +1,4 @@
-"""The choice of leader on real nodes beside release 0.6.0, which `make test-older` builds.
+"""The choice of leader on real nodes beside the previous release, which `make test-older` builds.
 
 `STABLE_LEADER_SECONDS` sets for how long the leader must withstand the load. It takes about 10 to overload it.
 """
@@ -22,7 +22,6 @@ from support.programs.busy_node import Work
 from support.running.cli_runner import raftify_cli
 from support.running.processes import Process
 
-RELEASE = "52cb4bf"
 SECONDS = float(os.environ.get("STABLE_LEADER_SECONDS", "45"))
 PHASE_SECONDS = 15
 #: The cost of a command in seconds, and the calls per second: twice the capacity, a fifth of it, and five times.
@@ -34,7 +33,7 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(SECONDS + 600), pytest.m
 
 def mixed_cluster(directory: Path) -> ProcessCluster:
     cluster = ProcessCluster(directory, script("busy_node.py"))
-    cluster[3].program = script("busy_node.py", environment=older_environment(RELEASE))
+    cluster[3].program = script("busy_node.py", environment=older_environment())
     return cluster
 
 
@@ -105,4 +104,4 @@ def test_a_slow_leader_is_replaced_and_its_directory_still_opens_in_the_older_re
 
         (tmp_path / "stall-1").unlink()
         cluster[1].restart(cluster[3].program)
-        assert cluster[1].status().release == "0.6.0"
+        assert cluster[1].status().error is None

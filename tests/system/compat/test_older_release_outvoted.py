@@ -7,7 +7,6 @@ from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, script
 from support.polling import TIMEOUT, eventually
 
-RELEASE = "afa13a8"
 pytestmark = pytest.mark.deep
 
 PROGRAM = """
@@ -44,7 +43,7 @@ def is_outvoted(node):
 
 def test_a_node_that_differed_on_the_older_release_is_outvoted_once_it_is_upgraded(tmp_path):
     (path := tmp_path / "till.py").write_text(PROGRAM)
-    old, new = script(path, environment=older_environment(RELEASE)), script(path)
+    old, new = script(path, environment=older_environment()), script(path)
     with ProcessCluster(tmp_path, old) as cluster, cluster.connect(session=True) as client:
         odd = cluster[3]
         (tmp_path / "tip-3").touch()

@@ -1,4 +1,4 @@
-"""Overload beside a follower, a leader or a client of release 0.6.0, which `make test-older` builds."""
+"""Overload beside a follower, a leader or a client of the previous release, which `make test-older` builds."""
 
 import json
 import sys
@@ -12,7 +12,6 @@ from support.locations import PROGRAMS
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
-RELEASE = "52cb4bf"
 #: How often a command may have been applied, by its `committed`.
 ALLOWED_COUNTS = {True: {1}, False: {0}, None: {0, 1}}
 
@@ -21,7 +20,7 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600), pytest.mark.xdist_
 
 @pytest.mark.parametrize("older", ["follower", "leader", "client"])
 def test_every_outcome_is_true_and_the_cluster_recovers(tmp_path: Path, older: str) -> None:
-    old = older_environment(RELEASE)
+    old = older_environment()
     cluster = ProcessCluster(tmp_path, script("costly_node.py"))
     leader, follower = cluster[1], cluster[2]
     if older != "client":
@@ -41,4 +40,4 @@ def test_every_outcome_is_true_and_the_cluster_recovers(tmp_path: Path, older: s
                 assert report["applied"].count(number) in ALLOWED_COUNTS[committed], (number, committed)
                 rejected += committed is False
 
-    assert rejected or older == "leader"
+    assert rejected

@@ -1,4 +1,4 @@
-"""A class that uses pydantic without declaring a model has the hashes, bytes and outcomes that it has on 0.7.0."""
+"""A class that uses pydantic without declaring a model has the hashes, bytes and outcomes that it has on the previous release."""
 
 import sys
 
@@ -9,8 +9,6 @@ from support.locations import PROGRAMS
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
-RELEASE = "4cbfbb0"
-
 
 def outcomes(variables: dict[str, str]) -> list[str]:
     result = run_command([sys.executable, "pydantic_outside_types.py"], PROGRAMS, variables)
@@ -19,7 +17,7 @@ def outcomes(variables: dict[str, str]) -> list[str]:
 
 
 @pytest.mark.deep
-def test_a_class_without_declared_models_behaves_as_in_0_7_0() -> None:
+def test_a_class_without_declared_models_behaves_as_in_the_previous_release() -> None:
     current = outcomes(environment())
-    assert current == outcomes(older_environment(RELEASE))
+    assert current == outcomes(older_environment())
     assert {line.split()[1] for line in current} >= {"ok", "error"}

@@ -1,4 +1,4 @@
-"""Commands that 0.5.0 rejected replay as rejections. `make test-older` builds that release."""
+"""Commands that the previous release rejected replay as rejections. `make test-older` builds that release."""
 
 import sys
 
@@ -9,7 +9,6 @@ from support.harness import free_addrs
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
-RELEASE = "8c29328"
 pytestmark = pytest.mark.deep
 
 PROGRAM = """
@@ -73,7 +72,7 @@ def test_a_log_with_errors_that_commands_caused_themselves_replays(tmp_path):
     program = [sys.executable, "-c", PROGRAM, *free_addrs(1)]
     commands = ["connection", "refusal", "executor", "warning", "digits", "valid"]
 
-    written = run_command([*program, *commands], tmp_path, older_environment(RELEASE))
+    written = run_command([*program, *commands], tmp_path, older_environment())
     assert written.stdout == "6 1\n", written.stderr
 
     replayed = run_command([*program, "valid"], tmp_path, environment())

@@ -12,6 +12,6 @@ pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 
 
 def test_a_plaintext_cluster_of_0_9_0_gets_a_secret_under_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with ProcessCluster(tmp_path, serve(environment=older_environment("afa13a8"))) as cluster:
+    with ProcessCluster(tmp_path, serve(environment=older_environment())) as cluster:
         assert cluster[1].status().security is None
         add_secret(cluster, monkeypatch)

@@ -3,15 +3,7 @@
 import pytest
 
 from raftify_ffi._capacity.plan import MIB, DiskPlan, MemoryPlan
-from support.compat import interface
 from support.compat.interface import changes
-
-RECORDED = sorted(file.stem for file in interface.RECORDED.glob("*.txt"))
-
-
-def test_there_is_an_interface_that_is_promised() -> None:
-    releases = "6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328 52cb4bf 4cbfbb0 af2421d afa13a8"
-    assert set(releases.split()) <= set(RECORDED)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """The interface that programs are written against, as facts: names, and their forms.
 
-`data/interface/` holds those of commits whose programs keep working, each with its C header; `system/compat/test_interface.py` looks whether they do.
+`data/interface/` holds that of the previous release, with its C header. `system/compat/test_interface.py` checks that its programs keep working.
 """
 
 from typing import Final

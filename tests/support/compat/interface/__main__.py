@@ -1,7 +1,6 @@
-"""Promises the interface of a commit from now on: `cd tests; python -m support.compat.interface COMMIT`, or `python -m support.compat.interface COMMIT --header` for its
-C header alone.
+"""Records the interface of a release: `cd tests; python -m support.compat.interface COMMIT`.
 
-Its package and header are taken out of git and described by the code that also compares. The library is today's: it serves them all.
+Its package and header are taken out of git and described by the code that also compares. It uses today's native library.
 """
 
 import os
@@ -18,15 +17,14 @@ from . import RECORDED, ROOT, commands, header, python, values, write
 SOURCES = ("raftify_ffi", "include", "capi")
 
 
-def describe(declared: Path, *, alone: bool = False) -> None:
-    """Prints the facts of a header and, unless it is to stand alone, of the package that this Python finds."""
+def describe(declared: Path) -> None:
+    """Prints the facts of a header and of the package that this Python finds."""
     facts = header.facts(declared.read_text(encoding="utf-8"))
-    if not alone:
-        facts = {**python.facts(), **values.facts(), **commands.facts(), **facts}
+    facts = {**python.facts(), **values.facts(), **commands.facts(), **facts}
     print(write(facts), end="")
 
 
-def record(commit: str, *alone: str) -> None:
+def record(commit: str) -> None:
     name = _git("rev-parse", "--short=7", f"{commit}^{{commit}}").decode().strip()
     with tempfile.TemporaryDirectory() as then:
         subprocess.run(["tar", "-x", "-C", then], input=_git("archive", name, *SOURCES), check=True)
@@ -34,7 +32,7 @@ def record(commit: str, *alone: str) -> None:
         declared = Path(then, "include", "raftify.h")
         paths = {"PYTHONPATH": f"{then}{os.pathsep}{ROOT / 'tests'}", PATH_VARIABLE: str(library_path())}
         facts = subprocess.run(
-            [sys.executable, "-m", "support.compat.interface", "--describe", str(declared), *alone],
+            [sys.executable, "-m", "support.compat.interface", "--describe", str(declared)],
             cwd=then,
             env={**os.environ, **paths},
             stdout=subprocess.PIPE,
@@ -52,11 +50,9 @@ def _git(*arguments: str) -> bytes:
 
 
 match sys.argv[1:]:
-    case ["--describe", declared, *alone]:
-        describe(Path(declared), alone=bool(alone))
+    case ["--describe", declared]:
+        describe(Path(declared))
     case [commit]:
         record(commit)
-    case [commit, "--header"]:
-        record(commit, "--header")
     case _:
         sys.exit(__doc__)
