@@ -5,6 +5,7 @@ ranges and the advice for an invalid value.
 import inspect
 import math
 import os
+from annotationlib import Format
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
@@ -31,7 +32,7 @@ def kinds_of(settings: Callable[..., object], *, without: Collection[str]) -> di
     """Returns the kind of value that each parameter of a settings class takes, according to its annotation."""
     return {
         name: "path" if "PathLike" in parameter.annotation else _KIND_BY_TYPE[parameter.annotation.partition(" | ")[0]]
-        for name, parameter in inspect.signature(settings).parameters.items()
+        for name, parameter in inspect.signature(settings, annotation_format=Format.STRING).parameters.items()
         if name not in without
     }
 

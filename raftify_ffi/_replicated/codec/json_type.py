@@ -94,6 +94,6 @@ def check_argument_depth(arguments: dict[str, Any]) -> None:
 
 if TYPE_CHECKING:
     #: The annotation for any JSON value, in fields, arguments and results. Type checkers treat it as `Any`.
-    type Json = Any
+    Json = Any
 else:
     Json = json_type(MAX_DEPTH)
