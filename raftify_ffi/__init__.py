@@ -32,8 +32,6 @@ Modules with a leading underscore are internal. Importing the package starts no 
 file.
 """
 
-from typing import TYPE_CHECKING, Final
-
 from ._errors import (
     ApplyError,
     Closed,
@@ -78,228 +76,114 @@ from ._errors import (
 )
 from ._ffi.library import version as _version
 from ._legacy.old_modules import register as _register_old_modules
-from ._util.lazy_exports import export_lazily
 from ._util.process_hooks import register as _register_process_hooks
+lazy from . import cli as cli
+lazy from . import compat as compat
+lazy from . import kit as kit
+lazy from . import testing as testing
+lazy from ._client.blocking import BlockingClient, connect_blocking
+lazy from ._client.blocking_watch import BlockingWatch
+lazy from ._client.client import RaftServiceClient
+lazy from ._legacy.deserializers import (
+    set_confchange_context_deserializer,
+    set_confchangev2_context_deserializer,
+    set_entry_context_deserializer,
+    set_entry_data_deserializer,
+    set_fsm_deserializer,
+    set_log_entry_deserializer,
+    set_message_context_deserializer,
+    set_snapshot_data_deserializer,
+)
+lazy from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+lazy from ._legacy.messages import (
+    ConfChangeRequest,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    Entry,
+    EntryType,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+)
+lazy from ._model.config import Config
+lazy from ._model.digests import (
+    CheckProgress,
+    CheckResult,
+    DigestPart,
+    RepairStatus,
+    ReplacedState,
+    StateDifference,
+    StateDigest,
+    Verification,
+)
+lazy from ._model.events import (
+    BackupSaved,
+    DiskHung,
+    DiskRecovered,
+    Event,
+    HeldBack,
+    LeaderChanged,
+    MemberReachable,
+    MembersChanged,
+    MemberUnreachable,
+    NodeDiverged,
+    PeerRefused,
+    PresentState,
+    RepairFinished,
+    RepairStarted,
+    RoleChanged,
+    SnapshotDamaged,
+    SnapshotInstalled,
+    SnapshotNotSent,
+    SnapshotNotTaken,
+    SnapshotTaken,
+    StateReplaced,
+    StatesAgree,
+    StatesDiffer,
+    UnknownEvent,
+    VersionChanged,
+)
+lazy from ._model.peers import InitialRole, Peer, Peers
+lazy from ._model.raft_config import RaftConfig, ReadOnlyOption
+lazy from ._model.status import (
+    DiskStatus,
+    FailingTask,
+    LibraryFormat,
+    PeerStatus,
+    QuotaStatus,
+    ReplyStatus,
+    Role,
+    ShareStatus,
+    SlowMember,
+    SnapshotInfo,
+    Status,
+    Versions,
+)
+lazy from ._model.store import Applied, StateMachine
+lazy from ._model.ticket import ClusterJoinTicket
+lazy from ._model.tls import TlsConfig
+lazy from ._node.blocking import BlockingRaft
+lazy from ._node.blocking_leadership import BlockingLeadership
+lazy from ._node.leadership import Leadership
+lazy from ._node.legacy_handle import RaftNode
+lazy from ._node.raft import Raft, wait_for_termination
+lazy from ._replicated.codec.json_type import Json
+lazy from ._replicated.codec.since import Since
+lazy from ._replicated.datastore.base import Datastore
+lazy from ._replicated.definition.methods import Command, Query, command, on_activation, query
+lazy from ._replicated.definition.replicated import Replicated
+lazy from ._replicated.table.index_markers import Index, Unique
+lazy from ._replicated.table.index_view import IndexView
+lazy from ._replicated.table.typed import Table
+lazy from ._replicated.timed import Timed
+lazy from ._run import run
+lazy from .cli import cli_main
+lazy from .compat import AbstractLogEntry, AbstractStateMachine
 
-if TYPE_CHECKING:
-    from ._client.blocking import BlockingClient, connect_blocking
-    from ._client.blocking_watch import BlockingWatch
-    from ._client.client import RaftServiceClient
-    from ._legacy.deserializers import (
-        set_confchange_context_deserializer,
-        set_confchangev2_context_deserializer,
-        set_entry_context_deserializer,
-        set_entry_data_deserializer,
-        set_fsm_deserializer,
-        set_log_entry_deserializer,
-        set_message_context_deserializer,
-        set_snapshot_data_deserializer,
-    )
-    from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-    from ._legacy.messages import (
-        ConfChangeRequest,
-        ConfChangeSingle,
-        ConfChangeTransition,
-        ConfChangeType,
-        ConfChangeV2,
-        ConfState,
-        Entry,
-        EntryType,
-        Message,
-        MessageType,
-        Snapshot,
-        SnapshotMetadata,
-    )
-    from ._model.config import Config
-    from ._model.digests import (
-        CheckProgress,
-        CheckResult,
-        DigestPart,
-        RepairStatus,
-        ReplacedState,
-        StateDifference,
-        StateDigest,
-        Verification,
-    )
-    from ._model.events import (
-        BackupSaved,
-        DiskHung,
-        DiskRecovered,
-        Event,
-        HeldBack,
-        LeaderChanged,
-        MemberReachable,
-        MembersChanged,
-        MemberUnreachable,
-        NodeDiverged,
-        PeerRefused,
-        PresentState,
-        RepairFinished,
-        RepairStarted,
-        RoleChanged,
-        SnapshotDamaged,
-        SnapshotInstalled,
-        SnapshotNotSent,
-        SnapshotNotTaken,
-        SnapshotTaken,
-        StateReplaced,
-        StatesAgree,
-        StatesDiffer,
-        UnknownEvent,
-        VersionChanged,
-    )
-    from ._model.peers import InitialRole, Peer, Peers
-    from ._model.raft_config import RaftConfig, ReadOnlyOption
-    from ._model.status import (
-        DiskStatus,
-        FailingTask,
-        LibraryFormat,
-        PeerStatus,
-        QuotaStatus,
-        ReplyStatus,
-        Role,
-        ShareStatus,
-        SlowMember,
-        SnapshotInfo,
-        Status,
-        Versions,
-    )
-    from ._model.store import Applied, StateMachine
-    from ._model.ticket import ClusterJoinTicket
-    from ._model.tls import TlsConfig
-    from ._node.blocking import BlockingRaft
-    from ._node.blocking_leadership import BlockingLeadership
-    from ._node.leadership import Leadership
-    from ._node.legacy_handle import RaftNode
-    from ._node.raft import Raft, wait_for_termination
-    from ._replicated.codec.json_type import Json
-    from ._replicated.codec.since import Since
-    from ._replicated.datastore.base import Datastore
-    from ._replicated.definition.methods import Command, Query, command, on_activation, query
-    from ._replicated.definition.replicated import Replicated
-    from ._replicated.table.index_markers import Index, Unique
-    from ._replicated.table.index_view import IndexView
-    from ._replicated.table.typed import Table
-    from ._replicated.timed import Timed
-    from ._run import run
-    from .cli import cli_main
-    from .compat import AbstractLogEntry, AbstractStateMachine
-
-#: The same imports, which run when a name is first used.
-_EXPORTS: Final = {
-    "_client.blocking": ("BlockingClient", "connect_blocking"),
-    "_client.blocking_watch": ("BlockingWatch",),
-    "_client.client": ("RaftServiceClient",),
-    "_legacy.deserializers": (
-        "set_confchange_context_deserializer",
-        "set_confchangev2_context_deserializer",
-        "set_entry_context_deserializer",
-        "set_entry_data_deserializer",
-        "set_fsm_deserializer",
-        "set_log_entry_deserializer",
-        "set_message_context_deserializer",
-        "set_snapshot_data_deserializer",
-    ),
-    "_legacy.loggers": ("AbstractLogger", "OverflowStrategy", "Severity", "Slogger"),
-    "_legacy.messages": (
-        "ConfChangeRequest",
-        "ConfChangeSingle",
-        "ConfChangeTransition",
-        "ConfChangeType",
-        "ConfChangeV2",
-        "ConfState",
-        "Entry",
-        "EntryType",
-        "Message",
-        "MessageType",
-        "Snapshot",
-        "SnapshotMetadata",
-    ),
-    "_model.config": ("Config",),
-    "_model.digests": (
-        "CheckProgress",
-        "CheckResult",
-        "DigestPart",
-        "RepairStatus",
-        "ReplacedState",
-        "StateDifference",
-        "StateDigest",
-        "Verification",
-    ),
-    "_model.events": (
-        "BackupSaved",
-        "DiskHung",
-        "DiskRecovered",
-        "Event",
-        "HeldBack",
-        "LeaderChanged",
-        "MemberReachable",
-        "MembersChanged",
-        "MemberUnreachable",
-        "NodeDiverged",
-        "PeerRefused",
-        "PresentState",
-        "RepairFinished",
-        "RepairStarted",
-        "RoleChanged",
-        "SnapshotDamaged",
-        "SnapshotInstalled",
-        "SnapshotNotSent",
-        "SnapshotNotTaken",
-        "SnapshotTaken",
-        "StateReplaced",
-        "StatesAgree",
-        "StatesDiffer",
-        "UnknownEvent",
-        "VersionChanged",
-    ),
-    "_model.peers": ("InitialRole", "Peer", "Peers"),
-    "_model.raft_config": ("RaftConfig", "ReadOnlyOption"),
-    "_model.status": (
-        "DiskStatus",
-        "FailingTask",
-        "LibraryFormat",
-        "PeerStatus",
-        "QuotaStatus",
-        "ReplyStatus",
-        "Role",
-        "ShareStatus",
-        "SlowMember",
-        "SnapshotInfo",
-        "Status",
-        "Versions",
-    ),
-    "_model.store": ("Applied", "StateMachine"),
-    "_model.ticket": ("ClusterJoinTicket",),
-    "_model.tls": ("TlsConfig",),
-    "_node.leadership": ("Leadership",),
-    "_node.legacy_handle": ("RaftNode",),
-    "_node.blocking": ("BlockingRaft",),
-    "_node.blocking_leadership": ("BlockingLeadership",),
-    "_node.raft": ("Raft", "wait_for_termination"),
-    "_replicated.codec.since": ("Since",),
-    "_replicated.codec.json_type": ("Json",),
-    "_replicated.datastore.base": ("Datastore",),
-    "_replicated.definition.methods": ("Command", "Query", "command", "on_activation", "query"),
-    "_replicated.definition.replicated": ("Replicated",),
-    "_replicated.table.index_markers": ("Index", "Unique"),
-    "_replicated.table.index_view": ("IndexView",),
-    "_replicated.table.typed": ("Table",),
-    "_replicated.timed": ("Timed",),
-    "_run": ("run",),
-    "cli": ("cli_main",),
-    "compat": ("AbstractLogEntry", "AbstractStateMachine"),
-}
-#: `Raft.build` needs these modules for a class, and importing them there would block a running event loop. So each is
-#: imported once a program has used both names. A client never uses the first, nor a node of bytes the second.
-_PRELOADS: Final = {
-    ("Raft", "Replicated"): "_node.classes.class_driver",
-    ("Raft", "Timed"): "_node.classes.class_driver",
-    ("Raft", "kit"): "_node.classes.class_driver",
-    ("Raft", "Datastore"): "_node.classes.datastore_driver",
-}
-
-export_lazily(__name__, _EXPORTS, subpackages=("cli", "compat", "kit", "testing"), preloads=_PRELOADS)
 _register_old_modules()
 _register_process_hooks()
 

@@ -24,7 +24,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._errors import Closed, Forked, RaftError
 from .._ffi.constants import EVENT_COMPLETION
@@ -35,9 +35,7 @@ from .._util.threads import EXIT_TIMEOUT_S, in_thread, start_daemon, start_daemo
 from .completions import TOKENS, Waiters
 from .cross_loop import OtherLoop, OtherLoops, gone
 from .routing import Source, Sources
-
-if TYPE_CHECKING:
-    from .open_node import Opening
+lazy from .open_node import Opening
 
 
 class Bridge:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter, methodcaller
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from .._errors import RaftError, with_unknown_outcome
 from .._ffi.client import NativeClient
@@ -27,9 +27,7 @@ from .._ffi.timeouts import span
 from .._telemetry.histograms import Measures, ProposeTimer
 from .completions import TOKENS, Batch, Waiters
 from .cross_loop import OtherLoop
-
-if TYPE_CHECKING:
-    from .bridge import Bridge
+lazy from .bridge import Bridge
 
 #: The maximum number of bytes to concatenate for one call. Beyond this, copying costs more than it saves.
 _MAX_JOINED_BYTES: Final = 4 << 20

@@ -2,7 +2,7 @@
 
 import functools
 import inspect
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
@@ -24,9 +24,7 @@ from .._replicated.api.classes import (
 )
 from .._replicated.formats import NEWEST_FORMAT
 from .._util.numpy_numbers import encode_numpy
-
-if TYPE_CHECKING:
-    from .._replicated.api.nodes import Machine
+lazy from .._replicated.api.nodes import Machine
 
 #: The maximum number of characters of a path to quote in a message.
 _MAX_PATH_CHARS: Final = 200

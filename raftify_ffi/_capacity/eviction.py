@@ -8,10 +8,9 @@ applying never depends on a node's quota.
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-if TYPE_CHECKING:
-    from .limits import Limit
+lazy from .limits import Limit
 
 #: Eviction starts once the size has reached the first fraction of a limit, and goes down to the second.
 EVICT_FROM: Final = 0.95

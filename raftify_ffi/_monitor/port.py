@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._ffi.logs import NodeLog
 from .._model.store_kind import CLASS_PREFIX
@@ -24,10 +24,7 @@ from .kit_metrics import READERS, kit_metrics
 from .overview import Overview, read_overview
 from .sql_metrics import sql_metrics
 from .web import BASE_CSS, Handler, Server, listening_on
-
-if TYPE_CHECKING:
-    from .._node.raft import Raft
-
+lazy from .._node.raft import Raft
 
 _HERE: Final = Path(__file__).parent
 _FILES: Final = {

@@ -1,11 +1,7 @@
 """The metrics of an SQL node's queries and write lock. Its sizes are among the shares in the node's status."""
 
-from typing import TYPE_CHECKING
-
 from .._telemetry.metrics import Page
-
-if TYPE_CHECKING:
-    from .._sql.store import SqliteStore
+lazy from .._sql.store import SqliteStore
 
 
 def sql_metrics(node_id: int, store: SqliteStore) -> str:

@@ -1,6 +1,5 @@
 """`Raft`: a node, its lifecycle and its background work."""
 
-from .._util.lazy_exports import export_lazily
-
 # Pickles of earlier releases look for these names here.
-export_lazily(__name__, {"raft": ("Raft", "wait_for_termination")})
+lazy from .raft import Raft as Raft
+lazy from .raft import wait_for_termination as wait_for_termination

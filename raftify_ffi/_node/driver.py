@@ -19,24 +19,21 @@ from .._replicated.api.classes import Replicated
 from .byte_services import ByteServices
 from .node_caller import NodeCaller
 from .services import NodeAccess, StoreServices
+lazy from .classes.class_driver import ClassDriver
+lazy from .classes.datastore_driver import DatastoreDriver
 
 
 def driver_for(original: object, check_unused: Callable[[object], None]) -> StoreDriver:
     """Raises `InvalidConfig` if the application's store is unusable. `check_unused` raises if a node is running with it.
 
-    A node loads only its own driver. The package's `_PRELOADS` have usually imported that already.
+    A node loads only its own driver.
     """
     if not isinstance(original, Replicated):
         return StoreDriver(original, inspect_store(original))
 
     check_unused(original)  # a class's machine takes over its object as soon as it is created
     if original.__raftify_rules__.is_datastore:
-        from .classes.datastore_driver import DatastoreDriver
-
         return DatastoreDriver(original)
-
-    from .classes.class_driver import ClassDriver
-
     return ClassDriver(original)
 
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, cast, overload
+from typing import Any, Literal, cast, overload
 
 from .._bridge.proposals import outcomes_of
 from .._calls import integrity
@@ -54,10 +54,8 @@ from .requested_ids import completed_ticket, request_id, resolve_id, split_addre
 from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
-
-if TYPE_CHECKING:
-    from .blocking import BlockingRaft
-    from .legacy_handle import RaftNode
+lazy from .blocking import BlockingRaft
+lazy from .legacy_handle import RaftNode
 
 
 class Raft[S]:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._calls.caller import caller_of
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, RaftError, RaftTimeout, Removed, TlsError, plain_copy
@@ -26,9 +26,7 @@ from .._model.ticket import ClusterJoinTicket, is_provisional_id, provisional_id
 from .._util.cancel_scope import cancel_all
 from .._util.threads import in_thread
 from .member_directories import MemberDirectory, ids_at, member_to_resume, read_directories
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
+lazy from .._client.client import RaftServiceClient
 
 #: How long a request that has succeeded waits for the peer's status.
 _STATUS_TIMEOUT_S: Final = 1.0

@@ -16,7 +16,7 @@ _OPTIONAL = {"_alembic", "_build_ffi", "_pyinstaller", "_sqlalchemy", "contrib",
 
 
 def _modules() -> Iterator[str]:
-    """Yields the package's modules, most of which it imports by name on first use."""
+    """Yields the package's modules, some of which it imports by name."""
     for file in sorted(PACKAGE_DIR.rglob("*.py")):
         parts = file.relative_to(PACKAGE_DIR.parent).with_suffix("").parts
         if _OPTIONAL.isdisjoint(parts):

@@ -6,7 +6,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._errors import InvalidArgument
 from .._model.byte_store_task import RUNS_BYTE_STORE
@@ -14,10 +14,7 @@ from .._util.process_hooks import after_fork_in_child, is_forked
 from .formats import APPLICATION_THREAD_FORMAT, NEWEST_FORMAT
 from .index_gaps import IndexGap
 from .random import EntryRandom
-
-if TYPE_CHECKING:
-    from .._capacity.admission import Reservation
-
+lazy from .._capacity.admission import Reservation
 
 #: The only attribute name that the library reserves in a user's class.
 RESERVED_ATTRIBUTE: Final = "raft"

@@ -29,9 +29,7 @@ from .formats import ALARM_DURATION_FORMAT, NAN_ALARM_FORMAT, STRICT_DURATION_FO
 from .restored import lost_in
 from .table.byte_table import ByteTable
 from .table.keys import decode_float, decode_text, encode_float, encode_text
-
-if TYPE_CHECKING:
-    from .definition.layout import Part
+lazy from .definition.layout import Part
 
 #: The maximum number of alarms that fire in one command, which blocks the application while it runs.
 MAX_ALARMS_PER_COMMAND: Final = 1000

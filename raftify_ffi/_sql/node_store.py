@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from .._apply.faults import LocalFault
 from .._capacity.plan import AMPLE_PLAN, DiskPlan, NodePlan, ShareOwner
@@ -36,9 +36,7 @@ from .node.pages.file import PageFile
 from .node.pages.reindex import is_at_switch, mark_switch
 from .node.queries import Queries
 from .node.watches import Watches
-
-if TYPE_CHECKING:
-    from .legacy.switch.checks import SwitchChecks
+lazy from .legacy.switch.checks import SwitchChecks
 
 #: Nodes compare their states only while they all have the same number.
 _DIGEST_VERSION: Final = 1

@@ -3,7 +3,7 @@
 import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -15,9 +15,7 @@ from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage
 from ._times import Time, utc_text
-
-if TYPE_CHECKING:
-    from .._ffi.chunks import LogEntry
+lazy from .._ffi.chunks import LogEntry
 
 #: The kinds of entries that can change the state. A large transaction's fragments take effect with its command.
 _WRITES: Final = ("command", "set_version", "repair")

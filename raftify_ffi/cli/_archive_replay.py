@@ -2,16 +2,14 @@
 
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._archive.catalog import Catalog
 from .._archive.layout import Base, Chunk
 from .._errors import CorruptData
 from .._model.store_kind import SQL_STORE
 from . import _archive_source as archives
-
-if TYPE_CHECKING:
-    from .._ffi import chunks
+lazy from .._ffi import chunks
 
 #: A backup's state begins within this many bytes.
 _HEAD_BYTES: Final = 1 << 20

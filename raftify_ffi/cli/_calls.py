@@ -8,7 +8,7 @@ values by the types of the class.
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -28,9 +28,7 @@ from .._replicated.api.patterns import check_slow_patterns
 from .._util.escape import escape_json
 from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, InvalidUsage, one_line
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
+lazy from .._client.client import RaftServiceClient
 
 
 class Typed(NamedTuple):

@@ -13,17 +13,15 @@ import warnings
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.asymmetric import ec
 
 from .._util.extras import install_command
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
-
-if TYPE_CHECKING:
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric import ec
 
 CLIENT_ROLES: Final = ("admin", "client", "read-only")
 #: The major version that added `Certificate.not_valid_after_utc`.

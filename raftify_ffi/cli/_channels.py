@@ -2,15 +2,13 @@
 
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
-
-if TYPE_CHECKING:
-    from ..kit import Shared
+lazy from ..kit import Shared
 
 _COLUMNS: Final = ("channel", "buffered messages", "bytes")
 

@@ -3,7 +3,7 @@
 import asyncio
 import signal
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -11,9 +11,7 @@ from . import _calls, _cluster, _options, _paging, _render, _service
 from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
-
-if TYPE_CHECKING:
-    from ..kit import Shared
+lazy from ..kit import Shared
 
 #: The name of the token in the program's environment.
 _TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"

@@ -3,17 +3,15 @@
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from .._errors import RaftError, RaftTimeout
 from . import _cluster, _options, _render
 from ._exit import CliError, ExitCode
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
-    from .._model.status import Status
+lazy from .._client.client import RaftServiceClient
+lazy from .._model.status import Status
 
 _POLL_INTERVAL_S: Final = 0.1
 

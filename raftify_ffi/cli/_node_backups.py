@@ -1,15 +1,13 @@
 """Takes backups from running nodes. An outvoted node provides one only if the command names no other address."""
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._errors import RaftError
 from . import _cluster, _render
 from ._exit import CliError
 from ._node_status import node_status
-
-if TYPE_CHECKING:
-    from .._model.status import SnapshotInfo
+lazy from .._model.status import SnapshotInfo
 
 _STATUS_TIMEOUT_S: Final = 5.0
 

@@ -4,16 +4,13 @@ import shlex
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from . import _options, _render, _service
 from ._exit import CliError
-
-if TYPE_CHECKING:
-    from ..kit import Shared
-
+lazy from ..kit import Shared
 
 #: The most rows that one query asks for.
 MAX_ROWS: Final = 10_000

@@ -1,16 +1,14 @@
 """What `rehearse` reports about a replay, and about the release of a datastore."""
 
 from dataclasses import asdict, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from . import _render
 from ._exit import CliError
-
-if TYPE_CHECKING:
-    from ..testing._deployment import Deployment
-    from ..testing._rehearsal import Rehearsal
+lazy from ..testing._deployment import Deployment
+lazy from ..testing._rehearsal import Rehearsal
 
 
 def replay_as_json(found: Rehearsal) -> dict[str, Any]:

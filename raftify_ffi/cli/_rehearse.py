@@ -1,7 +1,7 @@
 """The command `raftify_cli rehearse`: checks a release that is about to be deployed, with or without a real log."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -10,9 +10,7 @@ from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 from ._persisted import report
 from ._rehearsal_reports import activation_lines, check_replay, replay_as_json, report_deployment
-
-if TYPE_CHECKING:
-    from ..testing._rehearsal import Rehearsal, Review
+lazy from ..testing._rehearsal import Rehearsal, Review
 
 _NOTHING_TO_COMPARE: Final = "give the directory of a node, or compare two Replicated classes with --against"
 

@@ -11,17 +11,15 @@ import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, TextIO
+from typing import TextIO
 
 import click
+lazy from rich.console import Console, ConsoleOptions, RenderResult
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from .._util.escape import escape, escape_json
 from ._exit import InvalidUsage, failing_at_broken_pipe, one_line
-
-if TYPE_CHECKING:
-    from rich.console import Console, ConsoleOptions, RenderResult
-    from rich.table import Table
-    from rich.text import Text
 
 #: The longest text of one value in a table. In JSON it is never cut.
 TABLE_WIDTH = 96

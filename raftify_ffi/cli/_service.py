@@ -3,14 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._model.url import is_url
 from . import _cluster
-
-if TYPE_CHECKING:
-    from ..kit import Shared
-
+lazy from ..kit import Shared
 
 #: The seconds within which a node has to accept the first connection.
 _CONNECT_TIMEOUT_S: Final = 5.0

@@ -1,14 +1,12 @@
 """The group `sets`: shared sets. The command `set` writes a key of a dict."""
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from . import _calls, _options, _paging, _render, _service, _values
-
-if TYPE_CHECKING:
-    from ..kit import Shared
+lazy from ..kit import Shared
 
 #: The number of members that one command removes. Other commands wait while it runs.
 _BATCH_MEMBERS: Final = 2000

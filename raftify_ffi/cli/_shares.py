@@ -1,15 +1,13 @@
 """The table of how the nodes share out their memory and disk."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+lazy from rich.table import Table
 
 from .._model.quota import format_size
 from . import _render
-
-if TYPE_CHECKING:
-    from rich.table import Table
-
-    from .._model.status import ShareStatus, Status
+lazy from .._model.status import ShareStatus, Status
 
 _NEARLY_FULL_FRACTION: Final = 0.8
 #: These are full in normal operation: they are caches, or their limit is an estimate of their use.

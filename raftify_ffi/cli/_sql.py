@@ -6,23 +6,21 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from operator import length_hint
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 from click.core import ParameterSource
+
+lazy from raftify_ffi import RaftServiceClient
 
 from .._errors import Refused
 from .._model.url import duration_option
 from .._util.escape import escape
 from . import _arguments, _calls, _cluster, _endpoints, _options, _render
 from ._exit import CliError, ExitCode
-
-if TYPE_CHECKING:
-    from raftify_ffi import RaftServiceClient
-
-    from .._sql.client.blocking_sessions import BlockingSession
-    from .._sql.client.results import Result
-    from ..kit import Rows
+lazy from .._sql.client.blocking_sessions import BlockingSession
+lazy from .._sql.client.results import Result
+lazy from ..kit import Rows
 
 #: A result is formatted one page at a time. A page ends after this many values, or this much text.
 _PAGE_VALUES: Final = 10_000

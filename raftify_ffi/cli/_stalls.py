@@ -7,18 +7,15 @@ import asyncio
 import time
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._errors import RaftError
 from .._util.cancel_scope import cancel_all
 from . import _render
 from ._exit import CliError, ExitCode
 from ._node_status import NodeStatus, node_status
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
-    from .._model.status import Status
-
+lazy from .._client.client import RaftServiceClient
+lazy from .._model.status import Status
 
 #: A healthy cluster can pause for longer than `--timeout`, for an election, a restart or a slow command.
 _WARNING_DELAY_S: Final = 15.0

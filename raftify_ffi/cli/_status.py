@@ -4,7 +4,9 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
+
+lazy from rich.text import Text
 
 from .._errors import PermissionDenied, TlsError
 from .._model.quota import quota_usage, quota_warning
@@ -15,9 +17,6 @@ from ._cluster import CONNECTION_LIMIT_ADVICE, split_addrs
 from ._exit import CliError, ExitCode, code_of, one_line
 from ._expiry import expiries
 from ._node_status import NodeStatus, node_status
-
-if TYPE_CHECKING:
-    from rich.text import Text
 
 #: The seconds after which a silent member no longer counts as up. A process that is stopped keeps
 #: its connections, so these alone do not show it.

@@ -5,16 +5,14 @@ import sys
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
+lazy from rich.text import Text
 
 from .._replicated.api.inspection import StoredField, json_line
 from .._util.models import UNSET_KEY
 from . import _render
-
-if TYPE_CHECKING:
-    from rich.text import Text
 
 #: The first rows decide the widths of the columns, so that any number of rows can follow.
 _MEASURED_ROWS: Final = 1000

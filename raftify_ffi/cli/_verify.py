@@ -3,7 +3,7 @@
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -12,11 +12,8 @@ from . import _cluster, _differences, _options, _render, _stalls, _status
 from ._exit import CliError, ExitCode, InvalidUsage, one_line
 from ._node_status import NodeStatus, node_status
 from ._progress import Progress
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
-    from .._model.digests import CheckProgress, RepairStatus
-
+lazy from .._client.client import RaftServiceClient
+lazy from .._model.digests import CheckProgress, RepairStatus
 
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 

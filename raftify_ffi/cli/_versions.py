@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,9 +13,7 @@ from . import _cluster, _differences, _options, _render, _status
 from ._activation import ActivationWatch
 from ._exit import CliError, ExitCode, one_line
 from ._library_format import describe_format, format_json
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
+lazy from .._client.client import RaftServiceClient
 
 
 @click.group(invoke_without_command=True, short_help="Show the version of the package, or of the state machine.")

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._calls.call_marks import LATEST
 from .._calls.read_scope import ReadScope, scope_began
@@ -24,9 +24,7 @@ from ._converters import converted, requesting_types
 from ._functions import DEFINE_ON_NODES, check_definition
 from ._unsupported import rejecting_unsupported
 from ._url import parse_url
-
-if TYPE_CHECKING:
-    from .._sql.local.queries import LocalQueries
+lazy from .._sql.local.queries import LocalQueries
 
 RowFactory = Callable[[Any, tuple[Any, ...]], Any]
 

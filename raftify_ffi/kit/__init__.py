@@ -11,87 +11,41 @@ contains all of them, and you can also use each as a field of your own `Replicat
 replicated SQLite database, is a separate store.
 """
 
-from typing import TYPE_CHECKING, Final
-
-from .._util.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from .._sql.client.database import BlockingDatabase, Database
-    from .._sql.client.transactions import BlockingSqlTransaction, SqlTransaction
-    from .._sql.format import Rows
-    from .._sql.store import SqliteStore
-    from ._blocking_shared import BlockingShared, connect_blocking
-    from ._channels.handles import BlockingChannel, Channel, Subscription
-    from ._channels.state import Channels
-    from ._common.errors import LeaseLost, MessagesMissed, NotAcquired, QueueEmpty, WrongType
-    from ._connect import Shared, connect
-    from ._counters import BlockingCounter, Counter, Counters
-    from ._dicts.blocking import BlockingDict, BlockingTransaction
-    from ._dicts.handles import BeginAgain, Dict, Transaction
-    from ._dicts.state import Dicts
-    from ._leases.blocking import (
-        BlockingBarrier,
-        BlockingElection,
-        BlockingGroup,
-        BlockingLease,
-        BlockingReadWriteLock,
-    )
-    from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
-    from ._leases.held import Held
-    from ._leases.partition import Partition
-    from ._leases.state import Leases
-    from ._limiters.handles import BlockingLimiter, Limiter
-    from ._limiters.state import Limits
-    from ._on import on
-    from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
-    from ._queues.handles import JobInfo, Queue, QueueGroup
-    from ._queues.jobs import Job
-    from ._queues.messages import QueueStats, Receipt
-    from ._queues.state import Queues
-    from ._queues.timer_handles import TimerInfo, Timers
-    from ._sets import BlockingSet, Set, Sets
-    from ._shared import SharedState
-
-#: The same imports, which run when a name is first used.
-_EXPORTS: Final = {
-    "_blocking_shared": ("BlockingShared", "connect_blocking"),
-    "_channels.handles": ("BlockingChannel", "Channel", "Subscription"),
-    "_channels.state": ("Channels",),
-    "_common.errors": ("LeaseLost", "MessagesMissed", "NotAcquired", "QueueEmpty", "WrongType"),
-    "_connect": ("Shared", "connect"),
-    "_counters": ("BlockingCounter", "Counter", "Counters"),
-    "_dicts.blocking": ("BlockingDict", "BlockingTransaction"),
-    "_dicts.handles": ("BeginAgain", "Dict", "Transaction"),
-    "_dicts.state": ("Dicts",),
-    "_leases.blocking": (
-        "BlockingBarrier",
-        "BlockingElection",
-        "BlockingGroup",
-        "BlockingLease",
-        "BlockingReadWriteLock",
-    ),
-    "_leases.handles": ("Barrier", "Election", "Group", "Lease", "ReadWriteLock"),
-    "_leases.held": ("Held",),
-    "_leases.partition": ("Partition",),
-    "_leases.state": ("Leases",),
-    "_limiters.handles": ("BlockingLimiter", "Limiter"),
-    "_limiters.state": ("Limits",),
-    "_on": ("on",),
-    "_queues.blocking": ("BlockingJob", "BlockingQueue", "BlockingQueueGroup", "BlockingTimers"),
-    "_queues.handles": ("JobInfo", "Queue", "QueueGroup"),
-    "_queues.jobs": ("Job",),
-    "_queues.messages": ("QueueStats", "Receipt"),
-    "_queues.state": ("Queues",),
-    "_queues.timer_handles": ("TimerInfo", "Timers"),
-    "_sets": ("BlockingSet", "Set", "Sets"),
-    "_shared": ("SharedState",),
-    "._sql.client.database": ("BlockingDatabase", "Database"),
-    "._sql.format": ("Rows",),
-    "._sql.store": ("SqliteStore",),
-    "._sql.client.transactions": ("BlockingSqlTransaction", "SqlTransaction"),
-}
-
-export_lazily(__name__, _EXPORTS)
+lazy from .._sql.client.database import BlockingDatabase, Database
+lazy from .._sql.client.transactions import BlockingSqlTransaction, SqlTransaction
+lazy from .._sql.format import Rows
+lazy from .._sql.store import SqliteStore
+lazy from ._blocking_shared import BlockingShared, connect_blocking
+lazy from ._channels.handles import BlockingChannel, Channel, Subscription
+lazy from ._channels.state import Channels
+lazy from ._common.errors import LeaseLost, MessagesMissed, NotAcquired, QueueEmpty, WrongType
+lazy from ._connect import Shared, connect
+lazy from ._counters import BlockingCounter, Counter, Counters
+lazy from ._dicts.blocking import BlockingDict, BlockingTransaction
+lazy from ._dicts.handles import BeginAgain, Dict, Transaction
+lazy from ._dicts.state import Dicts
+lazy from ._leases.blocking import (
+    BlockingBarrier,
+    BlockingElection,
+    BlockingGroup,
+    BlockingLease,
+    BlockingReadWriteLock,
+)
+lazy from ._leases.handles import Barrier, Election, Group, Lease, ReadWriteLock
+lazy from ._leases.held import Held
+lazy from ._leases.partition import Partition
+lazy from ._leases.state import Leases
+lazy from ._limiters.handles import BlockingLimiter, Limiter
+lazy from ._limiters.state import Limits
+lazy from ._on import on
+lazy from ._queues.blocking import BlockingJob, BlockingQueue, BlockingQueueGroup, BlockingTimers
+lazy from ._queues.handles import JobInfo, Queue, QueueGroup
+lazy from ._queues.jobs import Job
+lazy from ._queues.messages import QueueStats, Receipt
+lazy from ._queues.state import Queues
+lazy from ._queues.timer_handles import TimerInfo, Timers
+lazy from ._sets import BlockingSet, Set, Sets
+lazy from ._shared import SharedState
 
 __all__ = [
     "Barrier",

@@ -1,14 +1,12 @@
 """`on`: the kit on an existing node or client."""
 
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any, overload
 
 from .._client.blocking import BlockingClient
 from .._client.client import RaftServiceClient
 from ._blocking_shared import BlockingShared
 from ._connect import Shared
-
-if TYPE_CHECKING:
-    from .._node.raft import Raft
+lazy from .._node.raft import Raft
 
 
 @overload

@@ -5,7 +5,7 @@ import datetime
 import inspect
 import re
 from collections.abc import Container, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
@@ -14,9 +14,7 @@ from .._replicated.api.classes import RESERVED_ATTRIBUTE
 from .._replicated.api.datastores import DatastoreMachine, stored_values
 from .._replicated.api.parts import TableBacked
 from .._util.models import is_model
-
-if TYPE_CHECKING:
-    from .._model.store_interface import Store
+lazy from .._model.store_interface import Store
 
 #: The values in a state as text, by path.
 State = dict[str, str]

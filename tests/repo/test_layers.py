@@ -104,6 +104,10 @@ def imports_of(file):
     return found
 
 
+def test_lazy_imports_count():
+    assert ["_node", "raft", "Raft"] in imports_of(PACKAGE / "__init__.py")
+
+
 def test_every_top_level_module_has_a_layer():
     found = {file.relative_to(PACKAGE).parts[0].removesuffix(".py") for file in PACKAGE.rglob("*.py")}
     assert found == set(HEIGHT)

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, Union
+from typing import Any, Final, Protocol, Union
 
 import msgspec
 from msgspec import inspect as seen
@@ -21,9 +21,7 @@ from ..codec.validation import check_shape, compare_shapes, keeps_shape
 from ..codec.values import has_offsets, is_exact
 from ..context import RESERVED_ATTRIBUTE, RUNNING
 from ..formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
-
-if TYPE_CHECKING:
-    from ..codec.patterns import PatternCheck
+lazy from ..codec.patterns import PatternCheck
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.

@@ -7,9 +7,7 @@ import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, overload
 
-if TYPE_CHECKING:
-    from .signature import Signature
-
+lazy from .signature import Signature
 
 #: The attribute in which `on_activation` leaves its versions on a function.
 ACTIVATION_VERSION: Final = "__raftify_activation__"

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.utils.json import loads
@@ -30,9 +30,7 @@ from ._session import (
     is_outage,
     through_outages,
 )
-
-if TYPE_CHECKING:
-    from ._transport import Transport
+lazy from ._transport import Transport
 
 Job = kit.Job[Any]
 

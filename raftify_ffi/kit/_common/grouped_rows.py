@@ -8,10 +8,7 @@ from collections.abc import Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
 
-from ..._replicated.api.parts import read_only_dict
-
-if TYPE_CHECKING:
-    from ..._replicated.api.parts import GroupedTable
+from ..._replicated.api.parts import GroupedTable, read_only_dict
 
 
 class GroupedRows:

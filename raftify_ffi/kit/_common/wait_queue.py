@@ -1,12 +1,10 @@
 """Lets waiters far back in a wait queue share one watch until their turn is near."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from ..._model.watch import Watch
-
-if TYPE_CHECKING:
-    from ..._replicated.api.classes import Moment
+lazy from ..._replicated.api.classes import Moment
 
 #: Within this many positions of the head, a waiter watches for its own turn.
 _NEAR_HEAD_POSITIONS: Final = 64

@@ -1,6 +1,5 @@
 """Locks, elections, groups, barriers and partitions, which are all built on leases."""
 
-from ..._util.lazy_exports import export_lazily
-
 # Pickles of earlier releases look for these names here.
-export_lazily(__name__, {"state": ("Claimant", "Holder")})
+lazy from .state import Claimant as Claimant
+lazy from .state import Holder as Holder

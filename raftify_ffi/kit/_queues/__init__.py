@@ -1,6 +1,4 @@
 """Job queues and timers."""
 
-from ..._util.lazy_exports import export_lazily
-
 # Pickles of earlier releases look for these names here.
-export_lazily(__name__, {"messages": ("Counts",)})
+lazy from .messages import Counts as Counts

@@ -5,14 +5,12 @@ After an upgrade, jobs leave it when their state changes, and in the background 
 
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from ..._capacity.ledger import text_size
 from .._common.rows import CountedRows, Rows
 from .job_table import DEAD, DELAYED, TAKEN, WAITING, Record
-
-if TYPE_CHECKING:
-    from .job_store import JobStore
+lazy from .job_store import JobStore
 
 #: The memory for a job in all these rows, apart from its contents.
 _JOB_BYTES: Final = 650

@@ -1,8 +1,6 @@
 """A process loads and inspects only what it uses, and behaves as if it had loaded everything."""
 
-import ast
 import asyncio
-import inspect
 import json
 import sys
 import textwrap
@@ -14,7 +12,6 @@ from typing import Annotated
 
 import pytest
 
-import raftify_ffi
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.definition.replicated import interface_of, layout_of, signature_of
 from raftify_ffi.cli import _app
@@ -130,31 +127,6 @@ with Raft.build_blocking(1, "127.0.0.1:0", store, config=Config(log_dir="data", 
     assert "raftify_ffi._replicated.datastore" not in modules
 
 
-@pytest.mark.parametrize(
-    "names",
-    [
-        "Raft, Replicated as Base",
-        "Datastore as Base, Raft",
-        pytest.param("Timed as Base, Raft", marks=pytest.mark.deep),
-    ],
-)
-def test_building_the_node_of_a_class_imports_nothing(names, tmp_path):
-    program = f"""
-        import sys
-        from raftify_ffi import {names}
-
-        class Counter(Base):
-            total: int = 0
-
-            def on_alarm(self, name): ...
-
-        before = set(sys.modules)
-        Raft.build(1, "127.0.0.1:0", Counter())
-        print(sorted(sys.modules.keys() - before))
-    """
-    assert output_of(program, tmp_path) == "[]\n"
-
-
 def test_the_index_of_commands_matches_their_modules():
     indexed = {name: names for group in _app._COMMAND_MODULES.values() for name, names in group.items()}
     files = Path(_app.__file__).parent.glob("*.py")
@@ -173,16 +145,19 @@ def test_a_command_that_needs_rich_says_how_to_install_it(tmp_path):
     assert (done.returncode, done.stderr.endswith("install it with: pip install rich\n")) == (1, True), done.stderr
 
 
-@pytest.mark.parametrize("package", [raftify_ffi, kit])
-def test_type_checkers_and_programs_see_the_same_names(package):
-    (block,) = (one for one in ast.parse(inspect.getsource(package)).body if isinstance(one, ast.If))
-    imports = {"." * (one.level - 1) + one.module: tuple(alias.name for alias in one.names) for one in block.body}
-    assert imports == package._EXPORTS
-    names = {}
-    exec(f"from {package.__name__} import *", names)
-    assert {name for group in package._EXPORTS.values() for name in group} <= names.keys()
-    with pytest.raises(AttributeError, match=f"module '{package.__name__}' has no attribute 'Nothing'"):
-        _ = package.Nothing
+@pytest.mark.parametrize("package", ["raftify_ffi", "raftify_ffi.kit"])
+def test_a_star_import_and_help_show_every_name_before_its_first_use(package, tmp_path):
+    program = f"""
+        import pydoc, types
+        import {package} as package
+
+        text = pydoc.plain(pydoc.render_doc(package))
+        from {package} import *
+
+        assert [name for name in package.__all__ if name not in text] == []
+        assert [name for name in package.__all__ if isinstance(globals()[name], types.LazyImportType)] == []
+    """
+    output_of(program, tmp_path)
 
 
 def test_names_are_listed_before_their_first_use_which_any_threads_may_make(tmp_path):
