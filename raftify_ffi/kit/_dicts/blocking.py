@@ -9,7 +9,6 @@ from ..._ffi.durations import Duration
 from ..._model.sizes import Size
 from .._common.runner import BlockingHandle, plain, refuse_async
 from .._common.tracker import StateTracker
-from .._common.typed import V
 from .caches import CacheInfo
 from .handles import DEFAULT_SCAN_KEYS, Change, Contents, Dict, Entry, KeyEntry, Transaction
 from .state import Dicts

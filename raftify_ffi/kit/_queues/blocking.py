@@ -14,7 +14,6 @@ from ..._ffi.durations import Duration
 from ..._util.monkey_patching import is_greenlet_kill
 from .._common.errors import LeaseLost
 from .._common.runner import BlockingHandle, plain, refuse_async
-from .._common.typed import V
 from .consumer import DEFAULT_LEASE_S, Consumer, Event, check_handler, has_ended, list_of, warn
 from .handles import JobInfo, Letter, Queue, QueueGroup
 from .jobs import Job, is_interruption
