@@ -17,6 +17,7 @@ from ..._model.config import DOWNTIME_PREFIX
 from .policy import Pair, Policy
 from .release import Announcement, Release, Start
 from .source_digests import SourceDigests
+from .switches import Switch, switched_until, with_switch
 
 FILE_NAME: Final = "code.json"
 #: How many earlier releases, and accepted pairs of them, a node remembers.
@@ -62,8 +63,7 @@ class _Deployments(msgspec.Struct):
     new_hashes: dict[str, int] = {}
     #: Whether `last` refuses to replay the changed commands of earlier releases.
     refuses_replays: bool = False
-    #: The last index that was applied before the last change of release with downtime.
-    switched_at: int = 0
+    switches: list[Switch] = []
     #: A member's conflicting release, which may have applied entries that this node has only stored.
     contested: _Run | None = None
 
@@ -150,7 +150,7 @@ class Record:
         self._is_provisional = False
         self._provisional_version = 0
         #: As in `_Deployments`, including this start.
-        self.switched_at = deployments.switched_at
+        self.switches = deployments.switches
 
         if deployments.last is None and contents.runs and not deployments.is_kept:
             deployments.last = contents.runs[-1].shortened(_MAX_RUN_SOURCE_BYTES)
@@ -215,8 +215,15 @@ class Record:
 
     def note_switch(self, snapshot_index: int) -> None:
         """Called before `begin_run` if this release replaces the last one with downtime."""
+        assert self.last is not None
         limits = (snapshot_index, self.own_until, self.last_applied_index)
-        self.switched_at = max(self.switched_at, min(one for one in limits if one is not None))
+        until = min(one for one in limits if one is not None)
+        self.switches = with_switch(self.switches, until, self.last.id)
+
+    def adopt_switches(self, histories: Iterable[list[Switch]]) -> None:
+        """Takes the history that reaches furthest, because this node skips those entries by installing a snapshot."""
+        self.switches = max([self.switches, *histories], key=switched_until)
+        self._deployments.switches = self.switches
 
     def save(self) -> None:
         """Raises `OSError`."""
@@ -417,7 +424,7 @@ class Record:
 
         deployments = self._deployments
         deployments.refuses_replays = self.policy.refuses and not self.policy.has_replayed_unchecked
-        deployments.switched_at = self.switched_at
+        deployments.switches = self.switches
         if self.last is not None and self.last.id != self._release.id:
             self._record_step(self.policy.pair(self.last))
 

@@ -11,6 +11,7 @@ from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Schema, schema_of
 from .hashing.code_hashes import Fingerprint, short_hash, shown_name
 from .source_digests import SourceDigests
+from .switches import Switch
 
 #: The engine's limit on an announcement, which is enough for about 250 commands.
 MAX_ANNOUNCED_BYTES: Final = 16 << 10
@@ -123,7 +124,7 @@ class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
     source: SourceDigests = SourceDigests()
     stable_code: str = ""
     step: Step | None = None
-    switched_at: int = 0
+    switches: list[Switch] = []
 
 
 class _Announced(Fingerprint, frozen=True):
@@ -137,10 +138,15 @@ class Announcement(msgspec.Struct):
 
     release: Release
     start: Start = Start.UNCHECKED
-    #: The last index that was applied before the member last changed its release with downtime.
-    switched_at: int = 0
+    switches: list[Switch] = []
 
     def encode(self, accept_code: str) -> str:
+        text = self._shortened(accept_code)
+        if self.switches and len(text.encode()) > MAX_ANNOUNCED_BYTES:
+            return replace(self, switches=[Switch(self.switches[-1].until)])._shortened(accept_code)
+        return text
+
+    def _shortened(self, accept_code: str) -> str:
         whole_code = replace(self.release.code, accepted=accept_code)
         code = whole_code.within(_MAX_ANNOUNCED_CODE_BYTES)
 
@@ -164,7 +170,7 @@ class Announcement(msgspec.Struct):
         return self._encode(code, source, step).decode()
 
     def _encode(self, code: Fingerprint, source: SourceDigests, step: Step | None) -> bytes:
-        details = _Details(self.release.id, self.start, source, self.release.stable_code, step, self.switched_at)
+        details = _Details(self.release.id, self.start, source, self.release.stable_code, step, self.switches)
         return msgspec.json.encode([*code.to_array(), details])
 
     @classmethod
@@ -178,4 +184,4 @@ class Announcement(msgspec.Struct):
         code = Fingerprint(announced.python, announced.classes, announced.release, announced.accepted)
         details = announced.details
         release = Release(code, {}, details.source, details.id, details.stable_code, details.step)
-        return cls(release, details.start, details.switched_at)
+        return cls(release, details.start, details.switches)

@@ -32,6 +32,7 @@ from ..._checks.releases.reports import (
     waiting_text,
 )
 from ..._checks.releases.source_reader import source_digests_of
+from ..._checks.releases.switches import Switch, applied_by_others, switched_until
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
@@ -118,7 +119,7 @@ class CodeWatch(CodeChecks):
         self.directory = record.file.parent
         self.policy = record.policy
         self.release = record.policy.release
-        self._announcement = Announcement(self.release, record.start, record.switched_at)
+        self._announcement = Announcement(self.release, record.start, record.switches)
         self._announced = self._announcement.encode(self.policy.accept_code)
 
         #: Whether another member's release is the reason for `needs_cluster`.
@@ -288,8 +289,9 @@ class CodeWatch(CodeChecks):
                 self._save()
 
         if outcome is Outcome.PASS:
-            switched_at = max((one.switched_at for one in announcements.values()), default=0)
-            self._check_stored_entries(status, switched_at, version, active)
+            histories = [one.switches for one in announcements.values()]
+            self._check_stored_entries(status, histories, version, active)
+            self.record.adopt_switches(histories)
 
         self.waits_for_member = cause is not None
         text = "" if cause is None else waiting_text(cause, is_connected=cause in starts)
@@ -299,21 +301,24 @@ class CodeWatch(CodeChecks):
             self._save()
             self.needs_cluster = False
 
-    def _check_stored_entries(self, status: NativeStatus, switched_at: int, version: int, active: int) -> None:
+    def _check_stored_entries(
+        self, status: NativeStatus, histories: list[list[Switch]], version: int, active: int
+    ) -> None:
         """Raises `WrongDirectory` if the node would apply commands that a conflicting release has applied elsewhere."""
-        if status.last_index < switched_at:
+        if any(status.last_index < switched_until(switches) for switches in histories):
             return  # the leader sends its snapshot instead of the missing entries (S41, graceful stop)
 
-        until = switched_at
+        ranges = {one for switches in histories for one in applied_by_others(switches, self.release.id)}
         contested = self.record.contested
         if contested is not None and contested.id != self.release.id:
             pair = self.policy.pair(self.record.with_known_source(contested))
             if pair.needs_downtime or pair.obstacles_to_rejoining(version, active):
-                until = max(until, contested.until or 0)
+                ranges.add((0, contested.until or 0))
 
-        after = max(status.snapshot_index, self.record.own_until or 0)
-        if after < until and has_uncovered_commands(self.directory, after, until):
-            raise contested_entries(until)
+        settled = max(status.snapshot_index, self.record.own_until or 0)
+        for after, until in sorted(ranges):
+            if has_uncovered_commands(self.directory, max(after, settled), until):
+                raise contested_entries(until)
 
     # ---- the machine's other checks ----------------------------------------------------------------------------------
 

@@ -46,7 +46,14 @@ class Tills:
     async def sell(self, expected: int) -> None:
         raft = self.nodes[max(self.nodes)]
         await raft.within(TIMEOUT).call(type(raft.store).sell)
-        await until(lambda: all(one.store.total == expected for one in self.nodes.values()))
+        await until(self.totals, lambda totals: set(totals.values()) == {expected})
+
+    async def totals(self) -> dict[int, int]:
+        """Raises the error of a node that has stopped."""
+        for raft in self.nodes.values():
+            if raft.is_finished():
+                await raft.wait()
+        return {node_id: raft.store.total for node_id, raft in self.nodes.items()}
 
     async def expect_refusal(self, module: Any, node_id: int, text: str = "differs from the one on node") -> str:
         with pytest.raises(RaftError, match=text) as caught:
@@ -173,6 +180,25 @@ async def test_commands_that_a_waiting_node_has_stored_are_not_applied_by_the_ne
             with pytest.raises(RaftError, match="start that release on all nodes"):
                 await waiting.wait()
         await tills.stop(1, partner)
+
+        await tills.start(tills.old, 1, 2, 3)
+        await tills.sell(3)
+
+
+async def test_a_node_applies_the_commands_that_it_has_stored_once_their_release_is_back(
+    load: Load, tmp_path: Path
+) -> None:
+    async with after_one_sale(load, tmp_path) as tills:
+        await tills.stop(1, 3)
+        await tills.start(tills.new, 1)
+        await tills.nodes[2].within(TIMEOUT).call(tills.old.Till.sell)
+        await until(lambda: "applies no new entries" in (tills.nodes[1].status.error or ""))
+        await tills.stop(1, 2)
+
+        await tills.start(tills.new, 2, 3)
+        await until(lambda: all(one.store.total == 2 for one in tills.nodes.values()))
+        await tills.nodes[2].verify(timeout=TIMEOUT)
+        await tills.stop(2, 3)
 
         await tills.start(tills.old, 1, 2, 3)
         await tills.sell(3)

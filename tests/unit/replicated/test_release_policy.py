@@ -21,6 +21,7 @@ from raftify_ffi._checks.releases.refusals import check_directory, conflict_with
 from raftify_ffi._checks.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
 from raftify_ffi._checks.releases.source_digests import ModuleDigests, SourceDigests
 from raftify_ffi._checks.releases.source_reader import source_digests_of
+from raftify_ffi._checks.releases.switches import Switch
 from raftify_ffi._replicated.codec import annotations as type_analysis
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.machine.machine import Machine
@@ -264,7 +265,8 @@ def test_an_announcement_fits_and_older_releases_read_it(load: Load, count: int)
     bodies = {f"Till.c_{number:03}": Body("a" * 12, "b" * 12) for number in range(count)}
     one = Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source, stable_code="e" * 12)
 
-    text = Announcement(one, Start.EMPTY_AGAIN).encode("downtime-" + "d" * 12)
+    switches = [Switch(10**12 + number, "f" * 12) for number in range(4)]
+    text = Announcement(one, Start.EMPTY_AGAIN, switches).encode("downtime-" + "d" * 12)
     assert len(text.encode()) <= MAX_ANNOUNCED_BYTES
     assert msgspec.json.decode(text, type=Fingerprint).id == one.code.id
     assert (announced(one).id, announced(one).source.id) == (one.id, source.id)
