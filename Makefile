@@ -1,5 +1,5 @@
-# `make demo` and `make test` each work in a fresh clone. They need Rust, a C compiler, make and Python 3.10 or newer.
-# `make help` lists all targets, including those in tools/make/.
+# `make demo` and `make test` each work in a fresh clone. They need Rust, a C compiler, make and Python 3.15 or newer.
+# `make help` lists the everyday targets, and `make help-all` also the others, which are in tools/make/.
 
 # macOS has make 3.81, which ignores .SHELLFLAGS.
 SHELL := /bin/bash -euo pipefail
@@ -44,13 +44,18 @@ SYSTEM_WORKERS ?= 4
 
 include $(addprefix tools/make/,package.mk rust.mk deep.mk bench.mk maintain.mk)
 
-.PHONY: help setup demo test lint test-rust test-cluster test-system docs clean quick-lint py-lint py-types repo-checks
+.PHONY: help help-all setup demo test lint test-rust test-cluster test-system docs clean quick-lint py-lint py-types repo-checks
 
 # A target is listed with the comment `## GROUP: what it does`.
 list = echo; echo "$(2)"; sed -nE 's/^([a-z-]+):.*\#\# $(1): /\1 /p' $(MAKEFILE_LIST) | \
 	while read -r target text; do printf '  %-19s %s\n' "$$target" "$$text"; done
 
 help:
+	@$(call list,start,Start here)
+	@$(call list,gate,The other checks that CI runs)
+	@echo; echo "make help-all also lists the single steps, the slow tests, the benchmarks, packaging and maintenance."
+
+help-all:
 	@$(call list,start,Start here)
 	@$(call list,gate,The other checks that CI runs)
 	@$(call list,step,Steps of those checks)
@@ -89,9 +94,8 @@ test-rust: rust-build rust-unit rust-test sim ## gate: run the Rust tests, the s
 test-cluster: $(OPTIMISED) ## gate: run the Python tests with several nodes, and the slow model tests, on the optimised wheel
 	$(OPTIMISED_BIN)/pytest -n $(CLUSTER_WORKERS) tests/cluster $(PYTEST_OPTIONS)
 
-test-system: $(OPTIMISED) symbols ## gate: test the optimised wheel with processes, frameworks, the guides and other Pythons
+test-system: $(OPTIMISED) symbols ## gate: test the optimised wheel with processes, frameworks and the guides
 	$(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) tests/system $(PYTEST_OPTIONS)
-	@$(MAKE) py-smoke
 
 quick-lint: rust-fmt py-lint py-types repo-checks ## step: run the checks that CI starts with: rustfmt, ruff, mypy and tests/repo
 
@@ -140,7 +144,7 @@ $(LINTERS): $(DEVELOP)
 	@touch $@
 
 $(VENV)/docs/.packages: packaging/site/requirements.txt | $(VENV)/.pip
-	@$(call create_env,$(BIN)/python,$<)
+	@$(call create_env,$<)
 
 # The Rust tests enable the same feature, so they reuse these dependencies. The file is replaced by a rename, because a
 # running node may have the old one loaded.

@@ -8,7 +8,7 @@ updates:
       crates:
         update-types: [minor, patch]
 
-  # Security updates only. `make lock` does the routine ones, because it keeps requirements-lowest.txt at the lower bounds.
+  # Security updates only. `make lock` does the routine ones.
   - package-ecosystem: pip
     directories: [/tests, /packaging, /packaging/audit, /packaging/site, /deploy, /deploy/django]
     schedule:

@@ -26,8 +26,9 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      # .ci/run installs the oldest and the newest Python with it.
+      # Debian's Python is too old.
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - run: dirname "$(.ci/python --install 3.15)" >>"$GITHUB_PATH"
       - run: .ci/run

@@ -2,16 +2,12 @@
 
 import sys
 
-import pytest
-
 import raftify_ffi
 from support.harness import free_addrs
 from support.locations import ROOT
 from support.running.child_environment import PACKAGE
 from support.running.cli_runner import answer, raftify_cli
 from support.running.processes import CLI, Process, run_command
-
-pytestmark = pytest.mark.smoke
 
 #: `make setup` installs a development build in place. The other environments have the wheel.
 IS_IN_PLACE = PACKAGE.parent == ROOT

@@ -1,7 +1,6 @@
 """Reads Rust source, for the tests of its design."""
 
 import re
-import runpy
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -10,10 +9,33 @@ from support.locations import ROOT
 
 CORE = ROOT / "engine" / "core" / "src"
 
-_COUNTER = runpy.run_path(str(ROOT / "tools" / "count_lines.py"))
-RUST_TEST_FILE = _COUNTER["RUST_TEST_NAME"]
-end_of_item = _COUNTER["end_of_item"]
-production_code = _COUNTER["production_code"]
+RUST_TEST_FILE = re.compile(r"(\w+_)?tests|test_\w+|fuzzing")
+RUST_TEST_ATTRIBUTE = re.compile(r"#\[cfg\((test|any\(test, feature = \s*\S*\))\)\]")
+RUST_COMMENT_OR_LITERAL = re.compile(
+    r"""//[^\n]*|/\*.*?\*/|\bb?r(#*)".*?"\1|"(\\.|[^"\\])*"|'(\\.|[^'\\])\'""", re.DOTALL
+)
+
+
+def end_of_item(code: str, start: int) -> int:
+    """Returns the position after the Rust item at `start`, which ends with a block or a semicolon."""
+    depth = 0
+    for token in re.compile(r"[][(){};]").finditer(code, start):
+        depth += (token[0] in "[({") - (token[0] in "])}")
+        if depth < 0:  # the item is a field, and this bracket ends its struct
+            return token.start()
+        if depth == 0 and token[0] in "};":
+            return token.end()
+    return len(code)
+
+
+def production_code(source: str) -> str:
+    """Returns Rust source without comments and items that only tests compile. Each line of a literal becomes `""`."""
+    code = RUST_COMMENT_OR_LITERAL.sub(
+        lambda found: "" if found[0].startswith("/") else "\n".join('""' for _ in found[0].split("\n")), source
+    )
+    while attribute := RUST_TEST_ATTRIBUTE.search(code):
+        code = code[: attribute.start()] + code[end_of_item(code, attribute.end()) :]
+    return code
 
 
 @cache

@@ -1,23 +1,20 @@
 # The tests that are too slow for the gate. Those in Python run on the optimised wheel.
 
-.PHONY: test-deep deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging
+.PHONY: test-deep deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging
 .PHONY: deep-languages deep-upgrades deep-previous deep-integrations known-bugs soak fuzz memcheck sanitize test-dist test-upstream
-.PHONY: test-older test-integrations test-raftify-py check-macos check-workflows
+.PHONY: test-older test-raftify-py check-macos check-workflows
 
-DEEP_PARTS := deep-newest deep-oldest deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
+DEEP_PARTS := deep-slow deep-seeds deep-known-bugs deep-memory deep-packaging deep-languages \
 	deep-upgrades deep-previous deep-integrations
 test-deep: ## deep: run all deep-* parts, which the gate leaves out
 	@MAKE=$(MAKE) .ci/gate $(DEEP_PARTS)
 
 PYTEST = RAFTIFY_TEST_PROFILE=release $(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) -m '' -o testpaths=tests $(PYTEST_OPTIONS)
 
+# The release whose nodes, clients and programs work with the current code.
+PREVIOUS := afa13a8
+
 # ---- the parts; each can be run alone
-
-deep-newest: ## deep: the gate's Python tests on the newest Python
-	@$(MAKE) py-test TEST_ENV=newest
-
-deep-oldest: $(OPTIMISED) ## deep: the gate's Python tests on the oldest Python, with the lowest dependency versions
-	@RAFTIFY_TEST_NEWEST_PYDANTIC=$(OPTIMISED_BIN)/python $(MAKE) py-test TEST_ENV=lowest
 
 # The deep tests in these paths belong to other parts. `deep-slow` runs all the rest.
 KIT_SIMULATOR := tests/cluster/kit/test_kit_simulator.py
@@ -69,13 +66,20 @@ deep-packaging: check-workflows check-macos dist ## deep: the workflows, the sou
 deep-languages: $(OPTIMISED) ## deep: the examples in C, C++, Go, Java and JavaScript
 	$(PYTEST) $(LANGUAGES)
 
-deep-upgrades: $(OPTIMISED) test-older test-upstream test-raftify-py ## deep: rolling upgrades from every release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
+deep-upgrades: $(OPTIMISED) test-older test-upstream test-raftify-py ## deep: rolling upgrades from the previous release, the SQL engine of 0.2.0, and interoperation with raftify and raftify-py
 	$(PYTEST) -m statements
 
 deep-previous: $(OPTIMISED) ## deep: the previous release's README, guides and examples, on the new wheel
-	$(OPTIMISED_BIN)/python tests/integrations/previous_release.py $(lastword $(OLDER)) -n $(SYSTEM_WORKERS) $(PYTEST_OPTIONS)
+	$(OPTIMISED_BIN)/python tests/integrations/previous_release.py $(PREVIOUS) -n $(SYSTEM_WORKERS) $(PYTEST_OPTIONS)
 
-deep-integrations: test-integrations ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django, Wagtail and limits
+deep-integrations: $(OPTIMISED) ## deep: the test suites of SQLAlchemy, Celery, kombu, APScheduler, Django, Wagtail and limits
+	$(OPTIMISED_BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
+	$(OPTIMISED_BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
+	$(OPTIMISED_BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
+	$(OPTIMISED_BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
+	$(OPTIMISED_BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
+	$(OPTIMISED_BIN)/python tests/integrations/wagtail_suite.py $(CARGO_TARGET_DIR)/integrations
+	$(PYTEST) -n 0 tests/integrations/test_applications.py
 
 # ---- their steps, and longer searches
 
@@ -134,35 +138,18 @@ test-upstream: $(TOOLS) ## deep: regenerate tests/data/upstream with the raftify
 	$(UPSTREAM)/debug/raftify-upstream write tests/data/upstream
 	RAFTIFY_UPSTREAM=$(UPSTREAM)/debug/raftify-upstream cargo test $(RUST) --test upstream -- --include-ignored
 
-# The releases whose nodes and clients interoperate with the current code, oldest first. Each is built once, and they share
-# compiled dependencies. Cargo treats them as the same crates, and rebuilds those only because tar -m gives their
-# sources the current time.
-OLDER := 6caa62d 5ebaf16 f1f01b3 57dec56 9f031a1 8c29328 52cb4bf 4cbfbb0 af2421d afa13a8
-# As in the development build, only checksums and compression are optimised.
-OLDER_PROFILE := --config profile.dev.opt-level=0 --config profile.dev.debug=0 \
-	$(foreach crate,crc-fast crc32c lz4_flex memchr xxhash-rust,--config profile.dev.package.$(crate).opt-level=2)
+# The previous release is built once, in its own directory.
 $(CARGO_TARGET_DIR)/older/%/.built: | $(TOOLS)
 	rm -rf $(@D)
 	mkdir -p $(@D)
-	git archive $* | tar -xm -C $(@D)
-	cargo build --manifest-path $(@D)/Cargo.toml --locked --package raftify-capi $(OLDER_PROFILE) --target-dir $(dir $(@D))target
-	cp $(dir $(@D))target/debug/$(CARGO_LIBRARY) $(@D)/raftify_ffi
-	@: 'releases since 0.6.0 load it by this name'
-	ln -s $(CARGO_LIBRARY) $(@D)/raftify_ffi/$(LIBRARY)
+	git archive $* | tar -x -C $(@D)
+	cd $(@D) && cargo build --locked --package raftify-capi --config profile.dev.debug=0 --target-dir target
+	cp $(@D)/target/debug/$(CARGO_LIBRARY) $(@D)/raftify_ffi/$(LIBRARY)
 	$(BIN)/python $(@D)/raftify_ffi/_build_ffi.py
 	@touch $@
 
-test-older: $(OPTIMISED) $(OLDER:%=$(CARGO_TARGET_DIR)/older/%/.built) ## deep: test rolling upgrades from earlier releases, which are built from the git history
+test-older: $(OPTIMISED) $(CARGO_TARGET_DIR)/older/$(PREVIOUS)/.built ## deep: test rolling upgrades from the previous release, which is built from the git history
 	RAFTIFY_OLDER=$(CARGO_TARGET_DIR)/older $(PYTEST) -n 3 tests/system/compat/test_older_release*.py
-
-test-integrations: $(OPTIMISED) ## deep: run the integrated frameworks' own test suites, from their source distributions, against our nodes
-	$(OPTIMISED_BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations
-	$(OPTIMISED_BIN)/python tests/integrations/run.py $(CARGO_TARGET_DIR)/integrations --asyncio
-	$(OPTIMISED_BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations kombu
-	$(OPTIMISED_BIN)/python tests/integrations/celery_suites.py $(CARGO_TARGET_DIR)/integrations celery
-	$(OPTIMISED_BIN)/python tests/integrations/web_suites.py $(CARGO_TARGET_DIR)/integrations
-	$(OPTIMISED_BIN)/python tests/integrations/wagtail_suite.py $(CARGO_TARGET_DIR)/integrations
-	$(PYTEST) -n 0 tests/integrations/test_applications.py
 
 test-raftify-py: $(OPTIMISED) ## deep: build raftify-py 0.1.67 and run its client programs against current nodes
 	BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) -C benches/peers raftify-py

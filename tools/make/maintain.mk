@@ -1,17 +1,14 @@
 # Generated files, and reports on the code.
 
-.PHONY: lock audit notices header blocking reference lines coverage
+.PHONY: lock audit notices header blocking reference coverage
 
 UPGRADE ?= --upgrade
-COMPILE = $(BIN)/uv pip compile --system-certs --quiet --python-version $(OLDEST_PYTHON) --no-annotate --custom-compile-command "make lock"
+COMPILE = $(BIN)/uv pip compile --system-certs --quiet --no-annotate --custom-compile-command "make lock"
 RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits pydantic s3 sqlalchemy testing tls,--extra $(extra)) pyproject.toml
 
-# The lowest versions apply to what pyproject.toml declares. The test tools are the newest that work with those.
 lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the tools, with hashes (UPGRADE= keeps the current versions)
 	@$(call pip_install,$(VENV)) --constraint $(LOCK) uv
 	$(RESOLVE) --group all $(UPGRADE) --universal --generate-hashes --output-file tests/requirements.txt
-	$(RESOLVE) --resolution lowest-direct --no-deps | $(RESOLVE) --group all --constraints - \
-		$(UPGRADE) --generate-hashes --output-file tests/requirements-lowest.txt
 	$(COMPILE) packaging/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/requirements.txt
 	$(COMPILE) packaging/audit/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/audit/requirements.txt
 	$(COMPILE) packaging/site/requirements.in $(UPGRADE) --universal --generate-hashes --output-file packaging/site/requirements.txt
@@ -22,7 +19,7 @@ lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the too
 	$(COMPILE) tests/integrations/wagtail.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/wagtail.txt
 
 $(VENV)/audit/.packages: packaging/audit/requirements.txt | $(VENV)/.pip
-	@$(call create_env,$(BIN)/python,$<)
+	@$(call create_env,$<)
 
 # Both audits run, even if the first fails.
 audit: $(VENV)/audit/.packages ## maintain: look up Cargo.lock and tests/requirements.txt in the advisory databases; it needs the internet
@@ -53,11 +50,8 @@ blocking: $(LINTERS) ## maintain: regenerate the blocking methods that only forw
 reference: $(DEVELOP) ## maintain: regenerate docs/reference after a change to a public docstring or the CLI (a test fails while it is stale)
 	$(BIN)/python tools/generate_reference.py
 
-lines: ## maintain: print the product's lines of code by area, without tests, comments and blanks
-	@$(PYTHON) tools/count_lines.py
-
-# The newest Python measures coverage with the least overhead. The tool imports sqlite3, which test_lazy_imports.py would notice.
-coverage: $(ENVS)/newest/.installed ## maintain: run the gate's Python tests, and list the lines of the package that they never ran
+# The tool imports sqlite3, which test_lazy_imports.py would notice.
+coverage: $(OPTIMISED) ## maintain: run the gate's Python tests, and list the lines of the package that they never ran
 	rm -rf target/coverage
 	$(<D)/bin/coverage run $(<D)/bin/pytest -n $(SYSTEM_WORKERS) tests $(PYTEST_OPTIONS) --ignore=tests/system/release/test_lazy_imports.py
 	$(<D)/bin/coverage combine --quiet

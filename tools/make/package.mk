@@ -1,6 +1,6 @@
-# The optimised build: the wheel, the environments that have it installed, and the packages for other languages.
+# The optimised build: the wheel, the environment that has it installed, and the packages for other languages.
 
-.PHONY: wheel symbols test-envs py-test py-smoke static install dist sdist release
+.PHONY: wheel symbols py-test static install dist sdist release
 
 # The wheel is in dist/, and is unpacked beside this file.
 WHEEL := $(CARGO_TARGET_DIR)/wheel/.built
@@ -21,50 +21,26 @@ $(WHEEL): $(RUST_SOURCES) $(PYTHON_SOURCES) | $(TOOLS)
 symbols: $(WHEEL) ## step: check that the library contains none of the code in Cargo.lock that must not ship
 	interop/check_symbols.sh $(SHARED_LIB) $(wildcard $(CARGO_TARGET_DIR)/release/$(CARGO_LIBRARY))
 
-# ---- environments with the wheel and all locked packages
-#
-#   default  the Python of .venv
-#   newest   the newest supported Python
-#   oldest   the oldest supported Python
-#   lowest   the oldest supported Python, with the lowest dependency versions that pyproject.toml allows
+# ---- the environment with the wheel and all locked packages
 
-OLDEST_PYTHON := 3.10
-NEWEST_PYTHON := 3.15
-ENVS ?= $(VENV)/envs
-OPTIMISED := $(ENVS)/default/.installed
-OPTIMISED_BIN := $(abspath $(ENVS))/default/bin
-TEST_ENV ?= default
-ifeq ($(filter $(TEST_ENV),default newest oldest lowest),)
-$(error TEST_ENV=$(TEST_ENV) is unknown; choose default, newest, oldest or lowest)
-endif
+WHEEL_ENV := $(VENV)/wheel
+OPTIMISED := $(WHEEL_ENV)/.installed
+OPTIMISED_BIN := $(abspath $(WHEEL_ENV))/bin
 
-env_python = $(if $(filter default,$(1)),$(BIN)/python,$$(.ci/python $(if $(filter newest,$(1)),$(NEWEST_PYTHON),$(OLDEST_PYTHON))))
-# $(call create_env,PYTHON,LOCK_FILE) creates an environment in the target's directory.
-create_env = echo "==> Creating $(@D) (about 30 seconds)"; python=$(1); "$$python" -m venv --clear --without-pip $(@D); \
-	$(call pip_install,$(@D)) --no-compile --no-deps --require-hashes --requirement $(2); touch $@
+# $(call create_env,LOCK_FILE) creates an environment in the target's directory.
+create_env = echo "==> Creating $(@D) (about 30 seconds)"; $(BIN)/python -m venv --clear --without-pip $(@D); \
+	$(call pip_install,$(@D)) --no-compile --no-deps --require-hashes --requirement $(1); touch $@
 
-.PRECIOUS: $(ENVS)/%/.packages
-$(ENVS)/%/.packages: $(LOCK) tests/requirements-lowest.txt | $(VENV)/.pip
-	@$(call create_env,$(call env_python,$*),tests/requirements$(if $(filter lowest,$*),-lowest).txt)
+$(WHEEL_ENV)/.packages: $(LOCK) | $(VENV)/.pip
+	@$(call create_env,$<)
 
-test-envs: $(patsubst %,$(ENVS)/%/.packages,default oldest newest) ## step: create the gate's environments ahead of the wheel
-
-$(ENVS)/%/.installed: $(ENVS)/%/.packages $(WHEEL)
+$(OPTIMISED): $(WHEEL_ENV)/.packages $(WHEEL)
 	@$(call pip_install,$(@D)) --force-reinstall --no-deps dist/raftify_ffi-*.whl
 	@$(@D)/bin/raftify_cli version
 	@touch $@
 
-py-test: $(ENVS)/$(TEST_ENV)/.installed ## step: run the gate's Python tests, or PYTEST_ARGS, on the wheel in TEST_ENV (default, newest, oldest, lowest)
-	$(<D)/bin/pytest -n $(SYSTEM_WORKERS) -o testpaths=tests $(PYTEST_OPTIONS)
-
-SMOKE_FILES = $(shell grep -rl --include='test_*.py' mark.smoke tests)
-
-py-smoke: ## step: run the smoke tests on the oldest and the newest Python
-	@for env in oldest newest; do \
-		python=$(OLDEST_PYTHON); [ $$env = oldest ] || python=$(NEWEST_PYTHON); \
-		if [ "$(CI)" != true ] && ! .ci/python $$python >/dev/null; then echo "py-smoke: skipped Python $$python"; continue; fi; \
-		$(MAKE) py-test TEST_ENV=$$env PYTEST_ARGS="-m 'smoke and not deep' $(SMOKE_FILES)"; \
-	done
+py-test: $(OPTIMISED) ## step: run the gate's Python tests, or PYTEST_ARGS, on the wheel
+	$(OPTIMISED_BIN)/pytest -n $(SYSTEM_WORKERS) -o testpaths=tests $(PYTEST_OPTIONS)
 
 # ---- packages for other languages and machines
 
@@ -91,8 +67,8 @@ APPLE_SILICON := aarch64-apple-darwin
 DIST ?= $(addprefix $(shell uname -m)-unknown-linux-,gnu musl) $(APPLE_SILICON)
 RELEASE_DIST ?= $(shell cat packaging/targets.txt)
 
-CROSS_TOOLS := $(ENVS)/default/.cross-tools
-$(CROSS_TOOLS): $(ENVS)/default/.packages packaging/requirements.txt
+CROSS_TOOLS := $(WHEEL_ENV)/.cross-tools
+$(CROSS_TOOLS): $(WHEEL_ENV)/.packages packaging/requirements.txt
 	@$(call pip_install,$(@D)) --require-hashes --requirement packaging/requirements.txt
 	@touch $@
 

@@ -13,7 +13,6 @@ TIMEOUT_S = 25.0
 
 
 @pytest.mark.parametrize("reset", ["leader", "follower"])
-@pytest.mark.smoke
 async def test_a_forwarded_command_is_applied_once_after_a_reset(raft_cluster: RaftClusters, reset: str) -> None:
     cluster = await raft_cluster(kit.SharedState, nodes=3, raft_config=SLOW_ELECTIONS)
     leader, follower = cluster.leader, cluster.followers[0]

@@ -2,14 +2,10 @@
 
 import asyncio
 
-import pytest
-
 from raftify_ffi import kit
 from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit._limiters import waiters
 from support.polling import until
-
-pytestmark = pytest.mark.smoke
 
 HOURLY = 1 / 3600
 

@@ -25,9 +25,7 @@ SEARCHED_SEEDS = 300
 SEEDS_PER_CASE = 3
 
 
-@pytest.mark.parametrize(
-    "offset", [pytest.param(0, marks=pytest.mark.smoke), *range(len(WORKLOADS), SEEDS, len(WORKLOADS))]
-)
+@pytest.mark.parametrize("offset", range(0, SEEDS, len(WORKLOADS)))
 def test_the_kit_keeps_its_promises(offset):
     first = int(time.time()) * SEEDS if BASE == "time" else int(BASE)
     for profile in profiles(first + offset, len(WORKLOADS)):
@@ -35,7 +33,6 @@ def test_the_kit_keeps_its_promises(offset):
 
 
 @pytest.mark.parametrize("path", sorted(CASES.glob("*.json")), ids=lambda path: path.stem)
-@pytest.mark.smoke
 def test_a_regression_case_passes(path):
     case = load(path)
     for offset in range(SEEDS_PER_CASE):

@@ -24,8 +24,6 @@ from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_confi
 from support.polling import TIMEOUT
 from support.state_machines.stores import AsyncKeyValue, KeyValue
 
-pytestmark = pytest.mark.smoke
-
 
 async def test_what_a_restart_finds_is_what_was_acknowledged(tmp_path: Path) -> None:
     addr = free_addrs(1)[0]

@@ -11,8 +11,6 @@ from support.harness import LoopCluster, free_addrs, quick_config
 from support.polling import TIMEOUT, until
 from support.running.cli_runner import raftify_cli
 
-pytestmark = pytest.mark.smoke
-
 
 class Bank(Replicated):
     balance: int

@@ -84,7 +84,6 @@ async def test_values_survive_replays_and_snapshots_unchanged(tmp_path, seed):
                     await raft.snapshot()
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize("innermost", [[1], LARGE], ids=["small", "large"])
 async def test_the_deepest_value_is_restored_compared_and_counted(tmp_path, innermost):
     async with one_node(tmp_path, Documents()) as raft:

@@ -3,15 +3,12 @@
 from datetime import datetime
 from pathlib import Path
 
-import pytest
-
 from raftify_ffi import Raft
 from support.harness import one_node, quick_config
 from support.polling import TIMEOUT
 from support.replicated.time_zones import Calendar
 
 
-@pytest.mark.smoke
 async def test_a_new_cluster_follows_daylight_saving_time_after_a_restart(tmp_path: Path) -> None:
     async with one_node(tmp_path, Calendar()) as raft:
         await raft.within(TIMEOUT).call(Calendar.add, datetime(2024, 1, 1, 9), "Europe/Paris")

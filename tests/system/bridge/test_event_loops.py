@@ -16,8 +16,6 @@ from support.harness import free_addrs, one_node, quick_config
 from support.running.scripts import run_program
 from support.state_machines.stores import KeyValue
 
-pytestmark = pytest.mark.smoke
-
 
 def test_nothing_is_left_after_the_last_close(tmp_path: Path) -> None:
     done = run_program(

@@ -200,7 +200,6 @@ async def test_a_cell_of_a_notebook_may_call(tmp_path: Path, raft_cluster: RaftC
     assert done.stdout == "1\nbetween cells: InvalidArgument\n", done.stderr
 
 
-@pytest.mark.smoke
 def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
     page = {block.directive: block for block in blocks(ROOT / "docs" / "reference" / "limits" / "embedding.md")}
     program, shell = page["save colours.py"], page["run beside the cluster"]

@@ -7,8 +7,6 @@ import pytest
 
 from support.running.processes import run_command
 
-pytestmark = pytest.mark.smoke
-
 NODE = """
 from raftify_ffi import Config, Raft, Replicated, command, connect_blocking, query
 

@@ -7,8 +7,6 @@ import pytest
 
 from support.locations import DATA
 
-pytestmark = pytest.mark.smoke
-
 RECORDED = DATA / "pickles-5ebaf16.txt"
 PICKLES = dict(line.split() for line in RECORDED.read_text().splitlines())
 

@@ -9,8 +9,6 @@ import pytest
 from support.locations import ROOT
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat would pin Django to an older version")
-@pytest.mark.smoke
 @pytest.mark.hangs_after(300)
 def test_several_hosts_send_each_tick_of_the_database_once(tmp_path: Path) -> None:
     program = ROOT / "tests" / "support" / "programs" / "django_beat_hosts.py"

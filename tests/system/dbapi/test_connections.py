@@ -106,7 +106,6 @@ def insert_in_block(db: Any, value: str) -> None:
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.smoke
 def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
     choose = random.Random(seed).choice
     insert_many = methodcaller("executemany", "INSERT INTO t (v) VALUES (?)", [[1], [2]])

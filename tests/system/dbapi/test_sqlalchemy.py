@@ -1,4 +1,4 @@
-"""The SQLAlchemy dialect, used as applications use it. `make test-integrations` runs SQLAlchemy's own suites."""
+"""The SQLAlchemy dialect, used as applications use it. `make deep-integrations` runs SQLAlchemy's own suites."""
 
 import asyncio
 import random

@@ -40,7 +40,6 @@ async def while_serving(raft, write_and_cancel):
     await raft.serve_forever()
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize("program", [inside_block, at_end_of_block, before_finally, while_serving])
 async def test_an_anyio_scope_ends_after_the_final_snapshot(tmp_path, program):
     raft = build(tmp_path)

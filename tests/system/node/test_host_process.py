@@ -23,7 +23,6 @@ def balance_after_restart(directory):
         return raft.call(Accounts.deposit, "ann") - 1
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("end", "error"),
     [
@@ -69,7 +68,6 @@ client.within(60).call(Accounts.deposit, "ann")
     assert balance_after_restart(tmp_path) == 4
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize("work", ["await asyncio.to_thread(int)", "journal.write('x')", "db.commit()"])
 def test_a_command_that_fails_because_the_program_exits_is_not_rejected(tmp_path, work):
     program = f"""

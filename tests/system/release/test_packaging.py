@@ -27,7 +27,7 @@ from support.locations import ROOT
 from support.plugins.skips import need, not_applicable
 from support.running.processes import free_ports, run_command
 
-PYTHONS = ["3.10", "3.11", "3.12", "3.13", "3.14", "3.14t", "3.15"]
+PYTHONS = ["3.15", "3.15t"]
 #: Everything that a plain install brings along.
 NEEDED = {
     "cffi",

@@ -319,7 +319,6 @@ def plain(request: pytest.FixtureRequest) -> Iterator[PlainSqlite]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.smoke
 @pytest.mark.parametrize("plain", ["statements", "pages"], indirect=True)
 async def test_a_cluster_agrees_with_plain_sqlite(
     plain: PlainSqlite, raft_cluster: RaftClusters, tmp_path: Path, seed: int

@@ -17,8 +17,6 @@ from support.harness import free_addrs, one_node, quick_config
 from support.polling import until
 from support.state_machines.stores import KeyValue
 
-pytestmark = pytest.mark.smoke
-
 
 async def test_another_loop_may_call(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:

@@ -11,8 +11,6 @@ from raftify_ffi._client import event_loop
 from raftify_ffi._client.event_loop import EventLoop
 from support.polling import TIMEOUT
 
-pytestmark = pytest.mark.smoke
-
 
 @pytest.fixture
 def loop():

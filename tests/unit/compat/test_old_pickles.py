@@ -11,8 +11,6 @@ from support.compat.pickled_values import ADDR, Reminders, values
 from support.harness import one_node
 from support.locations import DATA
 
-pytestmark = pytest.mark.smoke
-
 RELEASES = ["5ebaf16", "f1f01b3", "57dec56", "9f031a1", "8c29328", "52cb4bf", "4cbfbb0", "af2421d", "afa13a8"]
 BEFORE_0_5_0 = ["6caa62d", *RELEASES[:4]]
 #: The releases in which `changed_code` defaulted to "report". A pickled `Config` keeps its settings.

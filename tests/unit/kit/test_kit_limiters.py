@@ -13,8 +13,6 @@ from raftify_ffi.kit._limiters.schedule import permits_behind
 from support.harness import free_addrs
 from support.polling import until
 
-pytestmark = pytest.mark.smoke
-
 HOURLY = 1 / 3600
 
 

@@ -27,8 +27,6 @@ from raftify_ffi import (
 from support.harness import free_addrs, nodes_in_one_loop, one_node, quick_config
 from support.state_machines.stores import KeyValue, Scripted
 
-pytestmark = pytest.mark.smoke
-
 
 async def test_propose_gives_what_apply_returned_and_one_reads_ones_own_writes(tmp_path: Path) -> None:
     async with one_node(tmp_path, KeyValue()) as raft:

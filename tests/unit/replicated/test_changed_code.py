@@ -17,7 +17,7 @@ from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi.kit import SharedState
 from support.running.source_modules import module_of
 
-pytestmark = [pytest.mark.smoke, pytest.mark.filterwarnings("error:Module globals:DeprecationWarning")]
+pytestmark = pytest.mark.filterwarnings("error:Module globals:DeprecationWarning")
 
 
 SOURCE = """

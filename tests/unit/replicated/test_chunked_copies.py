@@ -7,8 +7,6 @@ import pytest
 from raftify_ffi._replicated.digest.walk import _KEYS_PER_COPY, _copied
 from raftify_ffi._util.collector import untracked_chunks
 
-pytestmark = pytest.mark.smoke
-
 
 @pytest.mark.parametrize("chunk_length", [1, 4])
 @pytest.mark.parametrize("length", [0, 1, 3, 4, 5, 12, 13])

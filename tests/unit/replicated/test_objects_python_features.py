@@ -20,8 +20,6 @@ from support.harness import one_node
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica
 
-pytestmark = pytest.mark.smoke
-
 
 class Door(Replicated):
     class State(enum.Enum):

@@ -14,8 +14,6 @@ from raftify_ffi._replicated.definition.replicated import versions_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 
-pytestmark = pytest.mark.smoke
-
 PROGRAM = """
 class State(str, Enum):
     HELD = "held"

@@ -18,8 +18,6 @@ from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
 
-pytestmark = pytest.mark.smoke
-
 SECOND = {"version=1": "version=2"}
 
 
