@@ -275,8 +275,7 @@ def member_paragraphs(cls: type, options: dict[str, Any]) -> Iterator[str]:
 
 def derivation(cls: type) -> str:
     """Names the bases of an exception, unless `RaftError` is the only one."""
-    # Python 3.10 has two classes named TimeoutError.
-    bases = list(dict.fromkeys(f"`{base.__name__}`" for base in cls.__bases__ if issubclass(base, Exception)))
+    bases = [f"`{base.__name__}`" for base in cls.__bases__ if issubclass(base, Exception)]
     return f"Derives from {' and '.join(bases)}." if bases not in ([], ["`RaftError`"]) else ""
 
 

@@ -230,14 +230,7 @@ class Applier:
             except BaseException as error:
                 self._machine_failed(request.request, request.at, "state_digest", error)
         elif isinstance(request, SnapshotRequest):
-            try:
-                await self.snapshots.take(request)
-            except BaseException as error:
-                if not hasattr(asyncio.Task, "cancelling"):
-                    # Python 3.10 cannot tell whether this task was cancelled or something that the store awaited. The
-                    # node stops either way, and reports this error as the reason.
-                    self.failed(error)
-                raise
+            await self.snapshots.take(request)
         else:
             self._settings.resume()  # a restore takes the place of commands
             try:

@@ -12,16 +12,12 @@ it, the exception is doubtful.
 """
 
 import asyncio
-import builtins
 import enum
 import errno
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from .._errors import FormatTooNew, Refused, WrongDirectory
 from .host_faults import host_cause, is_handled_outside_store
-
-#: The base class of exception groups, which do not exist before Python 3.11.
-_EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
 
 #: Errors from a full, broken or missing disk or system resource. These are local faults even when they only caused
 #: another exception in the store. Other errnos are not: a missing file may be one that the command named, and `raise
@@ -29,19 +25,16 @@ _EXCEPTION_GROUP: Final[Any] = getattr(builtins, "BaseExceptionGroup", ())
 _RESOURCE_ERRNOS: Final = frozenset(
     getattr(errno, name)
     for name in ("EDQUOT", "EIO", "EMFILE", "ENFILE", "ENODEV", "ENOMEM", "ENOSPC", "ENXIO", "EROFS", "ESTALE")
-    if hasattr(errno, name)
 )
 
 #: System errors caused by a value rather than a disk, and so identical on every node. For example,
 #: `datetime.fromtimestamp(10**18, utc)` fails with EOVERFLOW.
-_VALUE_ERRNOS: Final = frozenset(
-    getattr(errno, name) for name in ("EDOM", "EILSEQ", "ENAMETOOLONG", "EOVERFLOW", "ERANGE") if hasattr(errno, name)
-)
+_VALUE_ERRNOS: Final = frozenset({errno.EDOM, errno.EILSEQ, errno.ENAMETOOLONG, errno.EOVERFLOW, errno.ERANGE})
 
 #: SQLite's result codes (PERM to CANTOPEN, PROTOCOL, NOLFS, NOTADB) for disk and system faults, and for a file locked
 #: by another process.
 _SQLITE_FAULT_CODES: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 22, 26})
-#: The messages of those errors. Before Python 3.11, SQLite exceptions carry no code.
+#: The messages of those errors. An exception that Python code creates carries no code.
 _SQLITE_FAULT_MESSAGES: Final = (
     "access permission denied",
     "attempt to write a readonly database",
@@ -133,7 +126,7 @@ def classify(error: BaseException) -> Classification:
         if is_system_error or (position in _VISIBLE and _no_command_does_that(one)):
             result = Classification(FAULT)  # a cause may still have a remedy
 
-        if isinstance(one, _EXCEPTION_GROUP):
+        if isinstance(one, BaseExceptionGroup):
             inner = position if position in _VISIBLE else _Position.IN_HIDDEN_GROUP
             pending += [(member, inner) for member in one.exceptions]
         if (cause := one.__cause__ or one.__context__) is not None:
@@ -167,7 +160,7 @@ def _says_the_system(error: BaseException) -> bool:
 
 
 def _no_command_does_that(error: BaseException) -> bool:
-    if isinstance(error, asyncio.TimeoutError) and isinstance(_came_from(error), asyncio.CancelledError):
+    if isinstance(error, TimeoutError) and isinstance(_came_from(error), asyncio.CancelledError):
         return True  # an asyncio timeout, which depends on this node's clock
     if isinstance(error, (LocalFault, *WRONG_DATA)):
         return True

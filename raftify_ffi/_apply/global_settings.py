@@ -24,9 +24,6 @@ from msgspec import Struct
 
 from .._util.process_hooks import after_fork_in_child
 
-#: Python has this limit since 3.10.7.
-_get_max_int_digits: Final = getattr(sys, "get_int_max_str_digits", int)
-
 
 class GlobalSettings(Struct, frozen=True, eq=False):
     """The settings that can make a command fail."""
@@ -39,7 +36,7 @@ class GlobalSettings(Struct, frozen=True, eq=False):
 
     @classmethod
     def current(cls) -> GlobalSettings:
-        return cls(tuple(warnings.filters), sys.getrecursionlimit(), _get_max_int_digits())
+        return cls(tuple(warnings.filters), sys.getrecursionlimit(), sys.get_int_max_str_digits())
 
     def is_same_as(self, other: GlobalSettings) -> bool:
         return (

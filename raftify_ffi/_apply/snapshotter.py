@@ -138,10 +138,6 @@ class Snapshotter:
 
 
 def is_of_the_store(error: BaseException) -> bool:
-    """Returns whether a `CancelledError` came from something the store awaited, rather than from cancelling this task.
-
-    Before Python 3.11 the two are indistinguishable, and the error is assumed to be meant for this task.
-    """
+    """Returns whether a `CancelledError` came from something the store awaited, rather than from cancelling this task."""
     task = asyncio.current_task()
-    cancelling = getattr(task, "cancelling", lambda: 1)
-    return isinstance(error, asyncio.CancelledError) and cancelling() == 0
+    return isinstance(error, asyncio.CancelledError) and task is not None and not task.cancelling()

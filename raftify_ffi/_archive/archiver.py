@@ -11,7 +11,7 @@ from .._errors import StorageError
 from .._ffi.logs import raft_log
 from .._model.credentials import Credentials
 from .._util.backoff import Backoff
-from .._util.cancel_scope import cancel_all, within_seconds
+from .._util.cancel_scope import cancel_all
 from .._util.threads import in_thread
 from .bases import reason_for_base, temporary_backup
 from .catalog import Catalog
@@ -132,7 +132,8 @@ class Archiver:
     async def _finish_at_stop(self) -> None:
         await self._stopping.wait()
         try:
-            await within_seconds(self._stop_timeout, self.catch_up())
+            async with asyncio.timeout(self._stop_timeout):
+                await self.catch_up()
         except TimeoutError:
             failures = (f"{action} failed: {failure.error}" for action, failure in self.retries.failing.items())
             reason = next(failures, self.problem or "the cluster or the destination did not answer in time")

@@ -19,7 +19,6 @@ from .._errors import (
 )
 from .._ffi.logs import raft_log
 from .._util.backoff import Backoff
-from .._util.cancel_scope import within_seconds
 
 _LOG_INTERVAL_S: Final = 60.0
 
@@ -62,8 +61,9 @@ class Retries:
                 if self.failing.pop(action, None):
                     raft_log.info("%s works again", action)
                 return result
-            with suppress(asyncio.TimeoutError):
-                await within_seconds(backoff.delay(retries), self._woken.wait())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff.delay(retries)):
+                    await self._woken.wait()
             retries += 1
 
     def retry_now(self) -> None:

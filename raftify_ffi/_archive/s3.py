@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from itertools import islice
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final
 
@@ -144,8 +144,7 @@ class S3:
         return sorted(path.rpartition("/")[2] for path in found["common_prefixes"])
 
     def delete(self, keys: Iterable[str]) -> None:
-        remaining = iter(keys)
-        while batch := list(islice(remaining, _MAX_KEYS_PER_REQUEST)):
+        for batch in batched(keys, _MAX_KEYS_PER_REQUEST):
             with self._failing_to(f"delete {batch[0]}"):
                 obstore.delete(self._store, batch)
 

@@ -21,7 +21,7 @@ from .stored_version import version_settings
 def language() -> str:
     """Returns the Python implementation and minor version, which members report to each other.
 
-    Different interpreters may compute different results: `sum([0.1] * 10)` changed in Python 3.12.
+    Different interpreters may compute different results, for example for `sum([0.1] * 10)`.
     """
     name, (major, minor, _) = platform.python_implementation(), platform.python_version_tuple()
     return f"{'Python' if name == 'CPython' else name} {major}.{minor}"

@@ -17,7 +17,6 @@ from array import array
 from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter, methodcaller
-from threading import get_ident
 from typing import Any, Final, cast
 
 from .._errors import RaftError, with_unknown_outcome
@@ -63,7 +62,6 @@ class Outbox:
         "_timer",
         "_waiters",
         "_waiting",
-        "threaded_loop",
     )
 
     def __init__(
@@ -80,8 +78,6 @@ class Outbox:
         self._native = native
         self._in_session = in_session
         self._loop = loop
-        #: The loop, if it exposes the id of its thread, as asyncio's loops do.
-        self.threaded_loop: Any = loop if hasattr(loop, "_thread_id") else _Stopped
         self._create_future: Callable[[], asyncio.Future[bytes]] = loop.create_future
         self._waiters = waiters
         #: The futures of this event loop, by token.
@@ -285,42 +281,15 @@ class CrossLoopOutbox(Outbox):
         return batch
 
 
-class _Stopped:
-    """A placeholder for an event loop that is not running on any thread."""
-
-    _thread_id: Final = None
-
-
 class Outboxes(dict["asyncio.AbstractEventLoop | None", Outbox]):
     """The outboxes of a node or client, one per calling event loop. Empty in a forked child."""
 
     # Every proposal calls `here`. Without slots, proposals would be 1% slower.
-    __slots__ = ("last",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        #: The most recently used outbox, or a placeholder that matches no running loop.
-        self.last: Any = _NoOutbox
+    __slots__ = ()
 
     def here(self) -> Outbox | None:
-        """Returns the running event loop's outbox, if it has one.
-
-        Before Python 3.12, looking up the running loop takes a system call, which slows a proposal by up to 5%. To
-        avoid it, this first checks whether the most recently used outbox's loop runs on the current thread.
-        """
-        outbox = self.last  # other threads may replace it at any time
-        if outbox.threaded_loop._thread_id != get_ident():
-            outbox = self.get(asyncio._get_running_loop())
-            self.last = _NoOutbox if outbox is None else outbox
-        return outbox  # type: ignore[no-any-return]
-
-    def clear(self) -> None:
-        super().clear()
-        self.last = _NoOutbox
-
-
-class _NoOutbox:
-    threaded_loop: Final = _Stopped
+        """Returns the running event loop's outbox, if it has one."""
+        return self.get(asyncio._get_running_loop())
 
 
 def outbox_of(

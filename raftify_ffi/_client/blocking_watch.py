@@ -7,7 +7,7 @@ import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from .._errors import Closed, RaftTimeout
 from .._ffi.durations import Duration
@@ -74,7 +74,7 @@ class BlockingWatch[T](Iterator[T]):
         """Ends the watch, and every `for` loop over it. Any thread or signal handler may call this, more than once."""
         self._reader.close()
 
-    def __enter__[W: BlockingWatch[Any]](self: W) -> W:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

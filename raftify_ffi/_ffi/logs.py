@@ -75,7 +75,7 @@ _LOGGER_BY_TARGET: Final[Loggers] = {name: _node_logger(name) for name in ("raft
 raft_log: Final = _LOGGER_BY_TARGET["raft"]
 
 
-class NodeLog(logging.LoggerAdapter):  # type: ignore[type-arg]  # not generic at runtime on Python 3.10
+class NodeLog(logging.LoggerAdapter[logging.Logger]):
     """Logs on behalf of one node. Each message starts with the node's name, and each record has its `node_id`."""
 
     def __init__(self, node_id: int, logger: logging.Logger = raft_log) -> None:

@@ -205,9 +205,6 @@ class NativeNode(Pointer):
 
     def snapshot_write(self, request: int, data: bytes, chunk_size: int) -> None:
         """Appends to a snapshot, which blocks. Another thread can free the node between two chunks."""
-        # Do not create memoryviews of `data`. If a write fails, the traceback would hold an exported view, and the
-        # garbage collector crashes the process when it finds such a traceback in a cycle (seen with CPython 3.10.13,
-        # 3.11.7 and 3.12.1, but not 3.13.0).
         buffer = ffi.from_buffer("uint8_t[]", data)
         for offset in range(0, len(data), chunk_size):
             with self as raw:

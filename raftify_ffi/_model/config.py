@@ -1,16 +1,15 @@
 """`Config`: the settings of a node, validated together on construction."""
 
 import difflib
-import importlib
 import inspect
 import logging
 import math
 import os
 import re
-import sys
 import unicodedata
 from collections.abc import Mapping
 from typing import Any, Final
+lazy import tomllib
 
 from .._errors import InvalidConfig
 from .._ffi.config import NativeConfig, as_text
@@ -447,15 +446,14 @@ def hung_program_of(config: Config) -> float:
 def read_toml(path: str | os.PathLike[str]) -> dict[str, Any]:
     """Returns the contents of a TOML file. Raises `InvalidConfig` if it is not valid TOML."""
     check_not_key_text("the path of the TOML file", str(path))
-    toml = _toml_reader(path)
     try:
         with open(path, "rb") as file:
             # Some editors add a byte order mark.
             text = file.read().decode("utf-8-sig")
-        settings: dict[str, Any] = toml.loads(text.replace("\r\n", "\n"))
+        settings = tomllib.loads(text)
     except UnicodeDecodeError as error:
         problem = f"the file must be saved as UTF-8: {error}"
-    except toml.TOMLDecodeError as error:
+    except tomllib.TOMLDecodeError as error:
         problem = f"invalid TOML: {error}{_lookalike_hint(text, error)}"
     else:
         return settings
@@ -574,13 +572,3 @@ def _lookalike_hint(text: str, error: Exception) -> str:
         if not found.isascii():
             return f"; retype the character U+{ord(found):04X} ({unicodedata.name(found, 'unnamed').lower()}) in ASCII"
     return ""
-
-
-def _toml_reader(path: str | os.PathLike[str]) -> Any:
-    name = "tomllib" if sys.version_info >= (3, 11) else "tomli"
-    try:
-        return importlib.import_module(name)
-    except ModuleNotFoundError as error:
-        raise InvalidConfig(
-            f"{os.fspath(path)}: reading TOML on Python 3.10 requires tomli; run: pip install tomli"
-        ) from error

@@ -371,7 +371,7 @@ class EventStream:
                 raise StopAsyncIteration
             self._waiter = self._loop.create_future()
             try:
-                # Not `wait_for`: before Python 3.12, it may swallow a cancellation.
+                # Unlike `asyncio.timeout`, this prefers an event that arrives together with the deadline.
                 done, _ = await asyncio.wait([self._waiter], timeout=self._timeout)
             finally:
                 self._waiter = None

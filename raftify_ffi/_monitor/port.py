@@ -62,7 +62,7 @@ class _OnLoop[T]:
             pending = self._pending
         try:
             return pending.result(_LOOP_TIMEOUT_S)
-        except concurrent.futures.TimeoutError, concurrent.futures.CancelledError:
+        except TimeoutError, concurrent.futures.CancelledError:
             return None
 
     async def close(self) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -320,11 +321,6 @@ class RunningNode:
     async def progressed(self, seconds: float | None) -> None:
         """Waits up to `seconds` for a command to be applied or an event to occur. Must be called on the home loop."""
         self.progress.clear()
-        # Not `wait_for`: before Python 3.12, it may swallow a cancellation.
-        waiting = asyncio.ensure_future(self.progress.wait())
-        try:
-            await asyncio.wait([waiting], timeout=seconds)
-        finally:
-            # A closed event loop has nothing left to cancel, and `cancel` would raise.
-            if not self.home.is_closed():
-                waiting.cancel()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.progress.wait()

@@ -105,7 +105,7 @@ class Shutdown:
         was_cancelled = False
 
         def stop_gracefully() -> bool:
-            # Before Python 3.11, Ctrl-C makes `asyncio.run` cancel all tasks at the same time.
+            # `asyncio.run` cancels all remaining tasks at the same time, and so do some signal handlers.
             nonlocal was_cancelled
             if was_cancelled or not self._services.takes_final_snapshot or self._stop.phase >= Phase.CLOSING_ENGINE:
                 return False

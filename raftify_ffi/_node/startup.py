@@ -19,7 +19,7 @@ from .._ffi.logs import LEVEL_POLL_INTERVAL_S, level_name
 from .._ffi.node import NativeNode
 from .._model.config import Config
 from .._model.paths import expand_path, resolved
-from .._util.cancel_scope import shielded, within_seconds
+from .._util.cancel_scope import shielded
 from .._util.monkey_patching import uses_gevent
 from .directory_conflict import DirectoryConflict, WorkerDismissed
 from .running import RunningNode
@@ -67,8 +67,8 @@ class Startup:
     async def wait(self, limit: float | None) -> None:
         """Returns once the node has restored its snapshot and is listening. If this raises, it closes the node."""
         try:
-            started = shielded(self._task)
-            await (started if limit is None else within_seconds(limit, started))
+            async with asyncio.timeout(limit):
+                await shielded(self._task)
         except GeneratorExit:
             raise  # the event loop is gone, so nothing can be awaited
         except BaseException as error:
@@ -76,7 +76,7 @@ class Startup:
             if isinstance(error, WorkerDismissed):
                 raise SystemExit(0) from None  # gunicorn would take an error for a failed boot, and shut down
             is_from_node = error is self._failure or isinstance(error, RaftError)
-            if isinstance(error, asyncio.TimeoutError) and not is_from_node:
+            if isinstance(error, TimeoutError) and not is_from_node:
                 raise RaftTimeout(f"{self._node.name} did not start within {limit:g} s; it was closed") from None
             raise
 
@@ -91,7 +91,7 @@ class Startup:
         limit = node.request_timeout
         if node.stop.phase is Phase.FINAL_SNAPSHOT:
             limit += self._config.shutdown_snapshot_timeout
-        with contextlib.suppress(asyncio.TimeoutError):  # the disk is slow, and closing continues in the background
+        with contextlib.suppress(TimeoutError):  # the disk is slow, and closing continues in the background
             await node.ended.wait(limit)
 
     async def _run(self) -> None:

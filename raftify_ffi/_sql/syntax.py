@@ -89,13 +89,13 @@ def _parse_control(sql: str) -> Control:
             found.append(Control(Kind.COMMIT if operation == "COMMIT" else Kind.ROLLBACK))
         return sqlite3.SQLITE_IGNORE
 
-    # Some releases of Python reject a byte order mark or a second semicolon after the statement.
+    # `sqlite3` may reject a byte order mark or a second semicolon after the statement.
     (last,) = deque(tokens_of(sql), maxlen=1)
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         db.set_authorizer(authorize)
         try:
             db.execute(sql[next(tokens_of(sql)).start() : last.end()])
-        except (sqlite3.Error, sqlite3.Warning, ValueError) as error:
+        except (sqlite3.Error, ValueError) as error:
             raise refusal_of(error, committed=False) from None
     return found[0]
 

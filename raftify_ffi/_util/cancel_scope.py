@@ -2,7 +2,6 @@
 
 import asyncio
 import copy
-import sys
 from collections.abc import Awaitable, Collection
 from typing import Any
 
@@ -15,9 +14,7 @@ class CancelScope:
     def __init__(self) -> None:
         self._task = asyncio.current_task()
         self._was_cancelled = False
-        self._cancelling = 0
-        if sys.version_info >= (3, 11) and self._task is not None:
-            self._cancelling = self._task.cancelling()
+        self._cancelling = 0 if self._task is None else self._task.cancelling()
 
     def cancel(self, reason: str) -> None:
         """Cancels the task. Does nothing if the scope is already cancelled or has ended."""
@@ -35,7 +32,7 @@ class CancelScope:
         if not self._was_cancelled:
             return False
         # As in `asyncio.timeout`, a concurrent external cancellation takes precedence.
-        if sys.version_info >= (3, 11) and task is not None and task.uncancel() > self._cancelling:
+        if task is not None and task.uncancel() > self._cancelling:
             return False
         return kind is None or issubclass(kind, asyncio.CancelledError)
 
@@ -89,8 +86,7 @@ async def cancel_all(tasks: Collection[asyncio.Future[Any]]) -> None:
 async def shielded[T](task: asyncio.Future[T]) -> T:
     """Returns the result of the task, which keeps running if the caller is cancelled. Its owner must then retrieve it.
 
-    Use this instead of `asyncio.shield`. Since Python 3.14, that function logs the exception of an abandoned task,
-    even if other code handles it.
+    Use this instead of `asyncio.shield`, which logs the exception of an abandoned task even if other code handles it.
     """
     if not task.done():
         await asyncio.wait([task])
@@ -98,21 +94,6 @@ async def shielded[T](task: asyncio.Future[T]) -> T:
         return task.result()
     finally:
         del task  # it holds the error, whose traceback holds this frame
-
-
-async def within_seconds[T](limit: float | None, work: Awaitable[T]) -> T:
-    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
-
-    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
-    just as the work finishes.
-    """
-    task = asyncio.ensure_future(work)
-    if not await finishes(task, limit):
-        raise TimeoutError
-    try:
-        return task.result()
-    finally:
-        del task, work  # they hold the error, whose traceback holds this frame
 
 
 async def despite_cancellation(task: asyncio.Future[None]) -> None:
@@ -130,3 +111,18 @@ async def despite_cancellation(task: asyncio.Future[None]) -> None:
     task.result()
     if cancellation is not None:
         raise cancellation
+
+
+async def within_seconds[T](limit: float | None, work: Awaitable[T]) -> T:
+    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
+
+    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
+    just as the work finishes.
+    """
+    task = asyncio.ensure_future(work)
+    if not await finishes(task, limit):
+        raise TimeoutError
+    try:
+        return task.result()
+    finally:
+        del task, work  # they hold the error, whose traceback holds this frame

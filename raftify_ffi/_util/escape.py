@@ -30,7 +30,7 @@ def escape_traceback(error: BaseException) -> str:
         one = pending.pop()
         _escape_own_text(one)
         pending += [cause for cause in (one.__cause__, one.__context__) if cause is not None]
-        pending += getattr(one, "exceptions", None) or ()  # Python 3.10 has no groups
+        pending += one.exceptions or ()
 
     return escape("".join(report.format()).removesuffix("\n"), keep="\n\t")
 

@@ -8,6 +8,5 @@ from typing import Any
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
     """Like `inspect.signature`, but tolerates annotations that name something undefined, such as an import under
-    `TYPE_CHECKING`. Python 3.14 would evaluate them and raise `NameError`."""
+    `TYPE_CHECKING`. By default, those raise `NameError`."""
     return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)

@@ -7,6 +7,7 @@ that callback.
 
 import asyncio
 from _thread import RLock
+from contextlib import suppress
 
 from .threads import resolve, tell
 
@@ -40,7 +41,7 @@ class Latch[T]:
             tell(waiter.get_loop(), resolve, waiter)
 
     async def wait(self, seconds: float | None = None) -> T:
-        """Waits for the value and returns it. Raises `asyncio.TimeoutError` after `seconds`."""
+        """Waits for the value and returns it. Raises `TimeoutError` after `seconds`."""
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[None] = loop.create_future()
         with self._lock:
@@ -49,13 +50,9 @@ class Latch[T]:
             self._waiters.append(waiter)
         try:
             if not self._value:
-                # Avoid `wait_for`, which can swallow a cancellation before Python 3.12.
-                timer = None if seconds is None else loop.call_later(seconds, resolve, waiter)
-                try:
-                    await waiter
-                finally:
-                    if timer is not None:
-                        timer.cancel()
+                with suppress(TimeoutError):  # another thread may have set the value meanwhile
+                    async with asyncio.timeout(seconds):
+                        await waiter
             if not self._value:
                 raise TimeoutError
         finally:

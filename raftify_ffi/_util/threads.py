@@ -106,7 +106,7 @@ async def in_thread[T](
             error = None  # the traceback of the exception holds this frame
             then()
 
-    # A blocking node is closed at exit, when Python 3.12 starts no more threads.
+    # A blocking node is closed at exit, when Python starts no more threads.
     may_run_inline = is_essential or not threading.main_thread().is_alive()
     start = start_daemon_or_run if may_run_inline else start_daemon
     start(body, "raftify-call")

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import batched, islice
 from typing import Any, Final
 
 import click
@@ -243,8 +243,7 @@ def _print_rows(table: StoredField, rows: Iterable[Row], output: str | None) -> 
             yield last
 
     if _render.wants_json(output):
-        remaining = shown()
-        _render.print_json_array(iter(lambda: list(islice(remaining, _ROWS_PER_PRINT)), []))
+        _render.print_json_array(batched(shown(), _ROWS_PER_PRINT))
     else:
         _table_output.print_rows(table, shown())
     return last

@@ -13,7 +13,7 @@ from .._ffi.durations import to_seconds
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _FORMS: Final = "write it like '2026-12-29 14:05', '2026-12-29 14:05:30 Europe/Berlin', 2026-12-29T13:05Z or '10m ago'"
-# `datetime.fromisoformat` accepts few of these forms, and fewer before Python 3.11.
+# `datetime.fromisoformat` accepts few of these forms.
 _DATE_AND_TIME: Final = re.compile(
     r"(?:(?P<year>\d{4})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?)(?!\d)|(?P<named>today|yesterday))?"
     r"(?:(?:^|[T_ -])(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d+))?)?(?: ?(?P<half>[ap]m)\b)?)?"
@@ -165,7 +165,7 @@ def _zone(name: str) -> tzinfo | None:
 
 def _only_instant(clock: datetime, zone: tzinfo | None, abbreviation: str) -> datetime:
     """Returns when the clocks of a zone showed this time. Daylight saving time can repeat or skip one."""
-    # Unlike `astimezone`, `timestamp` treats `fold` alike for local and other zones in every Python version.
+    # Unlike `astimezone`, `timestamp` treats `fold` alike for local and other zones.
     stamps = sorted({clock.replace(tzinfo=zone, fold=fold, microsecond=0).timestamp() for fold in (0, 1)})
     guesses = [datetime.fromtimestamp(stamp, UTC).replace(microsecond=clock.microsecond) for stamp in stamps]
     found = [shown for guess in guesses if (shown := guess.astimezone(zone)).replace(tzinfo=None) == clock]

@@ -28,7 +28,7 @@ lazy from .._sql.local.queries import LocalQueries
 
 RowFactory = Callable[[Any, tuple[Any, ...]], Any]
 
-#: The default of `Connection.autocommit`, with the value that `sqlite3` has had since Python 3.12.
+#: The default of `Connection.autocommit`, as in `sqlite3`.
 LEGACY_TRANSACTION_CONTROL: Final = -1
 
 CLOSED: Final = "Cannot operate on a closed database."
@@ -200,7 +200,7 @@ class Connection:
 
     @property
     def autocommit(self) -> bool | int:
-        """How transactions begin, as in `sqlite3` since Python 3.12.
+        """How transactions begin, as in `sqlite3`.
 
         - True: only `BEGIN` begins one, and `commit` and `rollback` do nothing. Setting it commits the open one.
         - False: one is always open. `commit` and `rollback` begin the next.

@@ -54,7 +54,7 @@ def _set_datetime_ahead(span: datetime.timedelta) -> None:
     now, utcnow = datetime.datetime.now, datetime.datetime.utcnow
     methods["now"] = classmethod(lambda cls, tz=None: now(tz) + span)
     methods["utcnow"] = classmethod(lambda cls: utcnow() + span)
-    # Recent versions of Python bypass `time.time` in `date.today` too.
+    # `date.today` bypasses `time.time` too.
     gc.get_referents(datetime.date.__dict__)[0]["today"] = classmethod(lambda cls: cls.fromtimestamp(time.time()))
     for changed in (datetime.date, datetime.datetime):
         ctypes.pythonapi.PyType_Modified(ctypes.py_object(changed))

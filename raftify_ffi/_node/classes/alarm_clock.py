@@ -16,7 +16,6 @@ from ..._replicated.api.classes import Command, signature_of
 from ..._replicated.api.nodes import Machine
 from ..._replicated.api.parts import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from ..._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
-from ..._util.cancel_scope import within_seconds
 from ..leadership import CANNOT_LEAD, Member
 from .unreported_time import PartPath, Report, UnreportedTime, has_fresh_alarms, time_left
 
@@ -93,7 +92,8 @@ class AlarmClock:
             self._tasks.succeeded("alarms")
 
             try:
-                await within_seconds(wait, alarmed.wait())
+                async with asyncio.timeout(wait):
+                    await alarmed.wait()
             except TimeoutError:
                 continue
             await asyncio.sleep(_MIN_POLL_INTERVAL_S)  # batch alarms that are set in quick succession

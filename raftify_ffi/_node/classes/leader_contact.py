@@ -1,12 +1,12 @@
 """Tells a node's `UnreportedTime` when it has a leader, and saves it when the node stops."""
 
+import asyncio
 from functools import partial
 from pathlib import Path
 
 from ..._model.events import Event, EventStream, LeaderChanged, MemberReachable, MembersChanged
 from ..._model.status import Status
 from ..._replicated.api.nodes import Machine
-from ..._util.cancel_scope import within_seconds
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .unreported_time import FILE_NAME, UnreportedTime, load_measurements, save_measurements
@@ -47,7 +47,8 @@ class LeaderContact:
             return
 
         try:
-            await within_seconds(timeout, in_thread(partial(save_measurements, self._directory, measurements)))
+            async with asyncio.timeout(timeout):
+                await in_thread(partial(save_measurements, self._directory, measurements))
         except FileNotFoundError:
             return  # the directory has been removed, so no later start could use the file
         except (TimeoutError, OSError, RuntimeError) as error:  # RuntimeError if no thread can be started

@@ -3,7 +3,6 @@
 The status has only the cluster's quota, which may be far larger.
 """
 
-import asyncio
 from contextlib import suppress
 from typing import Final
 
@@ -26,7 +25,7 @@ async def watch_own_quota(node: RunningNode, config: Config, derived_quota: int,
             node.log.warning("%s", text)
         was_warning = bool(text)
 
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             await node.ended.wait(_INTERVAL_S)
 
 

@@ -234,9 +234,7 @@ def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]])
     def fields_of(record: Any) -> dict[str, Any]:
         if is_from_dict:
             return {name: record[source] for name, source in sources if source in record}
-        fields = {}
-        for name, source in sources:  # before Python 3.12, a comprehension costs a call
-            fields[name] = getattr(record, source)
+        fields = {name: getattr(record, source) for name, source in sources}
         if keeps_unset:
             fields[UNSET_KEY] = unset_names(record)
         return fields

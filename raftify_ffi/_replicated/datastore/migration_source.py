@@ -6,7 +6,6 @@ The `before=` class has the recorded types. It uses the release's own classes wh
 import itertools
 import json
 import math
-import sys
 import typing
 from collections.abc import Collection
 from typing import Any, Final, cast
@@ -42,7 +41,6 @@ from .schema import (
 PLACEHOLDER: Final = "..."
 
 #: The module that has `NotRequired`.
-_TYPING: Final = "typing" if sys.version_info >= (3, 11) else "typing_extensions"
 _INDENT: Final = "    "
 _COLLECTIONS: Final = {"list": "list", "set": "set", "frozenset": "frozenset", VARIABLE_TUPLE: "tuple"}
 #: The containers whose first type must be hashable.
@@ -200,8 +198,8 @@ class _Writer:
             text = self._old_type(field.type, own_type, needs_frozen)
             default = _default_text(field, own_type)
             if field.is_optional and _is_typed_dict(record, own):
-                self._imports.add(f"import {_TYPING}")
-                text = f"{_TYPING}.NotRequired[{text}]"
+                self._imports.add("import typing")
+                text = f"typing.NotRequired[{text}]"
             elif field.is_optional:
                 self._imports.add("import msgspec")
                 text, default = f"{text} | msgspec.UnsetType", "msgspec.UNSET"
@@ -226,7 +224,7 @@ class _Writer:
             self._imports.add("import pydantic")
             return f"class {name}({', '.join(['pydantic.BaseModel', *options])}):"
         if _is_typed_dict(record, own):
-            return f"class {name}({_TYPING}.TypedDict):"
+            return f"class {name}(typing.TypedDict):"
         if _is_dataclass(record):
             self._imports.add("import dataclasses")
             return f"@dataclasses.dataclass{'(frozen=True)' * frozen}\nclass {name}:"

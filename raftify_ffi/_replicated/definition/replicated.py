@@ -396,7 +396,7 @@ def _ours(cls: type[Any]) -> TypeError:
 
 
 def _methods_of(cls: type[Any]) -> dict[str, Method[Any, Any, Any]]:
-    # Not `getattr`: on Python 3.14 it would evaluate `__annotations__`, whose names may not be defined yet.
+    # Not `getattr`: it would evaluate `__annotations__`, whose names may not be defined yet.
     found = {name: inspect.getattr_static(cls, name, None) for name in dir(cls)}
     return {name: method for name, method in found.items() if isinstance(method, Method)}
 

@@ -30,8 +30,8 @@ _POINTER_BYTES: Final = 8
 #: An object apart from its fields, and a model, which has four slots.
 _OBJECT_BYTES: Final = 56
 _MODEL_BYTES: Final = 80
-#: The `__dict__` of a decoded dataclass. In some versions of Python it has room for 30 attributes, however few it needs.
-_INSTANCE_DICT_BYTES: Final = 320 if (3, 11) <= sys.version_info < (3, 13) else 64
+#: The smallest `__dict__` of a decoded dataclass.
+_INSTANCE_DICT_BYTES: Final = 64
 #: The arguments are checked while they are in memory (`codec/complete.py`). That builds a stand-in for each record, with a
 #: `msgspec.Raw` for each field.
 _STAND_IN_BYTES: Final = 32

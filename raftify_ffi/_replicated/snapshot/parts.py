@@ -1,7 +1,7 @@
 """Reads the value of a field from a state. A field inside a dict of parts reads as a dict of its values."""
 
 from collections.abc import Iterator
-from itertools import chain, islice
+from itertools import batched, chain
 from operator import itemgetter
 from typing import Any, Final
 
@@ -61,8 +61,7 @@ class PartValues:
         return iter(self._parts)
 
     def values(self) -> Iterator[Any]:
-        parts = iter(self._parts.values())
-        return chain.from_iterable(map(self._values_of, iter(lambda: tuple(islice(parts, _PARTS_PER_BATCH)), ())))
+        return chain.from_iterable(map(self._values_of, batched(self._parts.values(), _PARTS_PER_BATCH)))
 
     def _values_of(self, parts: tuple[Any, ...]) -> list[Any]:
         if not self._below and set(map(type, parts)) == {self._part.cls}:

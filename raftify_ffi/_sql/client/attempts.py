@@ -28,7 +28,7 @@ from ..._client.client import client_for
 from ..._errors import RaftError, RaftTimeout, Refused, ResultLost, plain_copy
 from ..._ffi.timeouts import DEFAULT, remaining
 from ..._model.background import CLOSED, spawn
-from ..._util.cancel_scope import Interrupter, cancel_all, shielded, within_seconds
+from ..._util.cancel_scope import Interrupter, cancel_all, shielded
 from ..commands import write_query
 from ..errors import Rollback, mark_retryable, rollback_message, rollback_reason, sql_error, was_lost
 from ..format import (
@@ -329,7 +329,7 @@ class Attempt:
             await asyncio.sleep(HEARTBEAT_INTERVAL_S)
 
     async def _send_heartbeat(self, request: bytes) -> None:
-        """Raises `asyncio.TimeoutError` if the cluster answers a later query first. Unlike a proposal, a query leaves a
+        """Raises `TimeoutError` if the cluster answers a later query first. Unlike a proposal, a query leaves a
         silent leader as soon as there is a new one, and the next heartbeat then follows it."""
 
         async def query_later() -> None:
@@ -358,8 +358,9 @@ class Attempt:
 
     async def _send_rollback(self, is_running: bool, limit: float | None = None) -> None:
         if is_running:
-            with contextlib.suppress(RaftError, asyncio.TimeoutError):
-                await within_seconds(_ROLLBACK_TIMEOUT_S, _cancel_on_leader(self._caller, self._id))
+            with contextlib.suppress(RaftError, TimeoutError):
+                async with asyncio.timeout(_ROLLBACK_TIMEOUT_S):
+                    await _cancel_on_leader(self._caller, self._id)
         limit = _ROLLBACK_TIMEOUT_S if limit is None else min(limit, _ROLLBACK_TIMEOUT_S)
         with contextlib.suppress(RaftError):
             await self._repeat(write_request(self._id, 0, Action.ROLLBACK), limit)

@@ -57,7 +57,7 @@ def run_pragma(name: str, value: int | None, sql: str, parameters: Parameters) -
                 db.execute(f"PRAGMA {name} = {value}")
             cursor = db.execute(sql, parameters)
             rows = Rows(cursor.fetchall(), [column for column, *_ in cursor.description or ()])
-        except (sqlite3.Error, sqlite3.Warning) as error:
+        except sqlite3.Error as error:
             raise refusal_of(error, committed=False) from None
         if name in _IGNORED or name in _FOR_NEW_FILES:
             return rows, None

@@ -11,7 +11,6 @@ client holds. The client therefore alternates between two kinds of writers, in a
 A client with `session=True` sends `BEGIN` through its session too, so it admits one locking writer at a time.
 """
 
-import asyncio
 import threading
 import time
 from typing import Final
@@ -72,7 +71,7 @@ class WriteGate:
                 if self._queue.pop(turn, None) is None:
                     self._admitted -= 1
                 self._admit()
-            if isinstance(error, asyncio.TimeoutError):
+            if isinstance(error, TimeoutError):
                 raise _still_locked() from None
             raise
         return remaining(limit, started)

@@ -21,14 +21,13 @@ from ..._errors import Refused
 from ..._util.allocator import release_free_memory
 from ..node.limits import DEADLINE_PASSED, RunningSql, WriteLimits
 
-_SQLITE_LIMIT_LENGTH: Final = 0
 #: The memory of an encoded row besides its bytes.
 _ROW_OVERHEAD_BYTES: Final = 112
 
 
 def limit_values(db: sqlite3.Connection, size: int) -> None:
     """Limits the size of a string, blob or row."""
-    db.setlimit(_SQLITE_LIMIT_LENGTH, size)
+    db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, size)
 
 
 def _proc_number(path: str, position: int) -> int:

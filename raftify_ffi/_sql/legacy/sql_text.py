@@ -29,7 +29,7 @@ def selects_from(sql: str, table: str) -> bool:
 
 
 def with_numbered_parameters(sql: str) -> str:
-    """Replaces named placeholders with numbered ones, because only some versions of Python bind a sequence to names."""
+    """Replaces named placeholders with numbered ones, because `sqlite3` does not bind a sequence to names."""
     if not _NAMED_PARAMETER.search(sql):
         return sql
     numbers: dict[str, int] = {}

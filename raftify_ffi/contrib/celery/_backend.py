@@ -22,7 +22,6 @@ from vine import promise
 from ... import QuotaExceeded, RaftError, kit
 from ..._errors import suppress_refusal
 from ..._ffi.logs import package_logger
-from ..._util.cancel_scope import within_seconds
 from .._outages import reject_credentials
 from ._chords import Chord
 from ._session import BackgroundCall, Session, check_setup, is_outage, session_for, through_outages
@@ -270,8 +269,9 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         async def wait_for_change(seconds: float) -> None:
             if not changes:
                 changed.clear()
-                with suppress(asyncio.TimeoutError):
-                    await within_seconds(seconds, changed.wait())
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(seconds):
+                        await changed.wait()
 
         waiting, results = keys[::-1], self._session.shared.dict(_RESULTS)
         watches: dict[str, BackgroundCall] = {}

@@ -22,7 +22,7 @@ from ..._calls.caller import Caller
 from ..._errors import ConnectionFailed, NoLeader, RaftError, RaftTimeout
 from ..._ffi.logs import raft_log
 from ..._model.background import spawn
-from ..._util.cancel_scope import CancelScope, within_seconds
+from ..._util.cancel_scope import CancelScope
 from ..._util.monkey_patching import original
 from ..._util.threads import in_thread, tell
 from .retry import is_transient
@@ -171,6 +171,7 @@ async def _all_refuse(addrs: tuple[str, ...]) -> bool:
         return bool(addrs)
 
     try:
-        return await within_seconds(_PAUSE_S, check())
+        async with asyncio.timeout(_PAUSE_S):
+            return await check()
     except TimeoutError, OSError, UnicodeError, RuntimeError:  # an exiting process cannot resolve names
         return False

@@ -9,7 +9,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 from weakref import WeakSet
 
 from ..._calls.caller import Cluster
@@ -23,9 +23,9 @@ from ..._util.process_hooks import at_exit
 class EntryPoint(Protocol):
     """The methods of `Shared` that a runner uses."""
 
-    def within[S: EntryPoint](self: S, timeout: Duration | None) -> S: ...
+    def within(self, timeout: Duration | None) -> Self: ...
 
-    def with_headroom[S: EntryPoint](self: S, share: float) -> S: ...
+    def with_headroom(self, share: float) -> Self: ...
 
     async def close(self) -> None: ...
 

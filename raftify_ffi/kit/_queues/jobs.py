@@ -300,13 +300,11 @@ def lease_of(lease: Duration) -> float:
 
 
 def is_cancellation(error: BaseException | None) -> bool:
-    """Returns whether the current task is being cancelled, as opposed to having awaited another task that was.
-    Python 3.10 cannot tell the two apart."""
+    """Returns whether the current task is being cancelled, as opposed to having awaited another task that was."""
     if not isinstance(error, asyncio.CancelledError):
         return False
     task = asyncio.current_task()
     return task is None or task.cancelling() > 0
-    return True
 
 
 def is_interruption(error: BaseException | None) -> bool:

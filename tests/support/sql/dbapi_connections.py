@@ -23,7 +23,7 @@ def drop_all(addr: str) -> None:
 def set_isolation_level(db: Any, level: object) -> None:
     """Sets the level of a connection of either module.
 
-    From Python 3.11 on, `sqlite3` keeps the new level if the commit fails. This restores the previous one.
+    `sqlite3` keeps the new level if the commit fails. This restores the previous one.
     """
     previous = db.isolation_level
     try:

@@ -22,7 +22,7 @@ _HEADER = """
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 import msgspec
-from typing_extensions import NotRequired, TypedDict
+from typing import NotRequired, TypedDict
 from raftify_ffi import Replicated, Since, command, query
 """
 

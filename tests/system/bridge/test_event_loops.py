@@ -3,7 +3,6 @@ nothing hangs or aborts."""
 
 import asyncio
 import gc
-import os
 import warnings
 from pathlib import Path
 from typing import Any
@@ -111,7 +110,6 @@ def test_a_program_may_end_without_closing(tmp_path: Path, body: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_a_forked_child_gets_an_error_and_the_parent_goes_on(tmp_path: Path) -> None:
     done = run_program(
         tmp_path,

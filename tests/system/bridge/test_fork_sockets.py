@@ -7,8 +7,6 @@ import socket
 import sys
 from pathlib import Path
 
-import pytest
-
 from support.locations import PROGRAMS
 from support.polling import TIMEOUT
 from support.running.child_environment import environment
@@ -30,7 +28,6 @@ def ends(connection: socket.socket) -> bool:
     return True
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_a_forked_child_keeps_no_socket_of_its_parent_alive(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with socket.create_server(("127.0.0.1", 0)) as peer:

@@ -3,7 +3,6 @@ loop, and the client elsewhere: in threads, or in programs of their own."""
 
 import asyncio
 import json
-import os
 import shlex
 import signal
 import subprocess
@@ -35,7 +34,7 @@ class Program:
         """
         self.directory = directory
         (directory / "program.py").write_text(textwrap.dedent(head) + textwrap.dedent(text))
-        # Since 3.12, Python warns of every fork of a process with threads.
+        # Python warns of every fork of a process with threads.
         warnings = ["-W", "error::ResourceWarning", "-W", "ignore::DeprecationWarning"]
         self.command = [sys.executable, *warnings, "program.py"]
 
@@ -125,7 +124,6 @@ async def test_a_watch_goes_on_after_ctrl_c_and_in_a_forked_child(tmp_path: Path
 # ---- forks
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 @pytest.mark.parametrize("used_before", [False, True])
 async def test_a_forked_worker_uses_the_client_of_its_parent(
     tmp_path: Path, raft_cluster: RaftClusters, used_before: bool
@@ -156,7 +154,6 @@ async def test_a_forked_worker_uses_the_client_of_its_parent(
     assert (done.returncode, done.stdout, done.stderr) == (0, "25\n", "")
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 async def test_the_processes_of_a_pool_use_the_client_of_their_parent(
     tmp_path: Path, raft_cluster: RaftClusters
 ) -> None:

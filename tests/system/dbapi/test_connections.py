@@ -6,7 +6,6 @@ import os
 import random
 import re
 import sqlite3
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -104,7 +103,6 @@ def insert_in_block(db: Any, value: str) -> None:
         db.execute(f"INSERT INTO child VALUES ({value})")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has no autocommit attribute")
 @pytest.mark.parametrize("seed", range(2))
 def test_autocommit_has_the_outcomes_of_sqlite3(db: dbapi.Connection, seed: int) -> None:
     choose = random.Random(seed).choice

@@ -9,7 +9,6 @@ import decimal
 import enum
 import random
 import sqlite3
-import sys
 import warnings
 from collections.abc import Callable
 from contextlib import closing
@@ -148,9 +147,9 @@ CALLS = [
     *["setattr({on}, 'row_factory', {factory})", "setattr(db, 'text_factory', {text})"],
     *["set_level({level})", "db.commit()", "db.commit()", "db.rollback()", "in_block({sql!r})"] * 2,
     *["db.create_function('unused{unique}', 1, len, deterministic=True)", "db.create_collation('unused{unique}', max)"],
-    *["db.execute('INSERT INTO item (n) VALUES (0), (0), (0) RETURNING id')"] * (sys.version_info >= (3, 11)),
+    "db.execute('INSERT INTO item (n) VALUES (0), (0), (0) RETURNING id')",
     "in_block('INSERT INTO item (n) VALUES (0), (abs(-9223372036854775807 - 1))')",
-    *["setattr(db, 'autocommit', {mode})"] * (2 if sys.version_info >= (3, 12) else 0),
+    *["setattr(db, 'autocommit', {mode})"] * 2,
 ]
 FETCHES = ["cursor.fetchone()", "cursor.fetchmany()", "cursor.fetchmany(size=2)", "next(cursor)"]
 #: The calls that close the cursor and the connection, and later ones.
@@ -246,13 +245,12 @@ class Subject:
             result = (type(error), str(error)) if is_from_sqlite else (*kinds, "misuse")
             if not (is_from_sqlite or kinds or isinstance(error, MISUSE)):
                 raise
-            if is_from_sqlite and sys.version_info >= (3, 11):
+            if is_from_sqlite:
                 result += (error.sqlite_errorcode, error.sqlite_errorname)
         return result
 
     def state(self) -> object:
-        level = self.db.isolation_level
-        return self.db.in_transaction, self.db.total_changes, level and level.upper()  # Python 3.10 keeps its case
+        return self.db.in_transaction, self.db.total_changes, self.db.isolation_level
 
 
 @pytest.fixture

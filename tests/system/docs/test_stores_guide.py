@@ -16,7 +16,7 @@ from support.locations import ROOT
 from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
-# The guide's store keeps its connection for the life of the process, which Python 3.13 and later warn about.
+# The guide's store keeps its connection for the life of the process, which Python warns about.
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 
 BLOCKS = [

@@ -62,7 +62,7 @@ def outcome(run: Callable[[], Any]) -> Any:
     try:
         return repr(run())
     except Refused as error:
-        return error.code, str(error), hasattr(sqlite3, "SQLITE_ERROR") and error.data["sqlite_errorname"]
+        return error.code, str(error), error.data["sqlite_errorname"]
     except sqlite3.Error as error:
         return f"sqlite3.{type(error).__name__}", str(error), getattr(error, "sqlite_errorname", False)
 

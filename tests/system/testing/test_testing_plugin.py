@@ -53,7 +53,7 @@ def test_a_project_that_does_not_use_it_imports_nothing_of_the_package(tmp_path:
         "    assert '_raftify_pytest' in sys.modules\n"
         "    assert not {'raftify_ffi', 'pytest_asyncio', 'asyncio'} & set(sys.modules)\n"
     )
-    # These plugins import asyncio themselves: the debugger since Python 3.14.
+    # These plugins import asyncio themselves.
     code, text = run_pytest(tmp_path, "-p", "no:asyncio", "-p", "no:anyio", "-p", "no:debugging", "-p", "no:unittest")
     assert code == 0 and "1 passed" in text, text
 

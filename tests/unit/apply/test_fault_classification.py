@@ -2,7 +2,6 @@
 node it ran on, that node stops instead."""
 
 import asyncio
-import builtins
 import errno
 import sqlite3
 import time
@@ -16,7 +15,6 @@ import pytest
 
 from raftify_ffi import Refused
 from raftify_ffi._apply.faults import DOUBTFUL, FAULT, OUTCOME, classify, is_node_fault
-from support.plugins.skips import not_applicable
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
 MISSING = FileNotFoundError(errno.ENOENT, "No such file or directory", "ann.txt")
@@ -42,12 +40,7 @@ def raised(call: Callable[[], object]) -> BaseException:
 
 
 def grouped(*errors: Exception) -> BaseException:
-    group = getattr(builtins, "ExceptionGroup", None)
-    if group is None:
-        not_applicable("there are no groups before Python 3.11")
-    error = group("unhandled errors in a TaskGroup", errors)
-    assert isinstance(error, Exception)
-    return error
+    return ExceptionGroup("unhandled errors in a TaskGroup", errors)
 
 
 @pytest.mark.parametrize(
@@ -142,10 +135,9 @@ def test_an_error_that_a_command_or_the_process_can_cause_is_doubtful(error: Any
     assert classify(error()).kind is kind
 
 
-@pytest.mark.skipif(not hasattr(builtins, "ExceptionGroup"), reason="exception groups need Python 3.11")
 def test_the_most_serious_member_of_a_visible_group_counts() -> None:
     def group(*members: BaseException) -> BaseException:
-        return vars(builtins)["ExceptionGroup"]("several", [ValueError(), *members])
+        return ExceptionGroup("several", [ValueError(), *members])
 
     assert classify(group(closed_connection())).kind is DOUBTFUL
     assert "event loop" in str(classify(group(closed_loop(), closed_connection())).remedy)

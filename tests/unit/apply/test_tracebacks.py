@@ -148,7 +148,7 @@ def test_the_place_of_a_missing_row_is_not_in_the_standard_library() -> None:
             self.items = Table()
 
     with pytest.raises(KeyError) as caught:
-        Stock().items.pop("none")  # inherited from a module that is frozen since Python 3.11
+        Stock().items.pop("none")  # inherited from a frozen module
 
     assert unexpected_place(caught.value).location == f"{__file__}:{caught.tb.tb_lineno}"
 

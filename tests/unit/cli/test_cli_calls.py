@@ -8,12 +8,11 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple, NotRequired
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
 import msgspec
 import pytest
-from typing_extensions import TypedDict
 
 from raftify_ffi import Json, RaftTimeout, Replicated, Since, command
 from raftify_ffi._replicated.codec.annotations import analyze_type

@@ -1,7 +1,6 @@
 """Control characters in names, values and errors do not reach a terminal or a log unescaped."""
 
 import asyncio
-import builtins
 import json
 import logging
 import random
@@ -91,8 +90,8 @@ async def test_a_failed_job_is_logged_with_its_message_and_traceback_escaped(
 def random_error(rng: random.Random, text: str, depth: int = 0) -> BaseException:
     """Returns a tree of exceptions that has the text in every place that takes one."""
     error: BaseException = rng.choice([ValueError(text), OSError(2, text, text), SyntaxError(text, (text, 1, 1, text))])
-    if depth < 3 and sys.version_info >= (3, 11) and rng.random() < 0.4:
-        error = builtins.ExceptionGroup(text, [random_error(rng, text, depth + 1) for _ in range(2)])
+    if depth < 3 and rng.random() < 0.4:
+        error = ExceptionGroup(text, [random_error(rng, text, depth + 1) for _ in range(2)])
     error.__notes__ = rng.choice([[], [text], ["a note", text], text])
     try:
         exec(compile("raise error", text, "exec"), {"error": error})

@@ -29,8 +29,8 @@ def test_the_dict_of_a_public_field_counts_once_it_is_used(part: str) -> None:
     packed = copy.deepcopy(replica.state)
     counted = replica.machine.state_size() - type(replica.machine)(packed).state_size()
     real = sys.getsizeof(entries) + sum(map(sys.getsizeof, [*entries, *entries.values()]))
-    # The count is the same on every Python, but strings have been 8 bytes smaller since 3.12.
-    real += 8 * len(entries) if sys.version_info >= (3, 12) else 0
+    # The count is part of the library format, and allows 8 bytes more for a string than Python needs.
+    real += 8 * len(entries)
     assert 0.9 < counted / real < 1.5
     for name in entries:
         use.call(part, *{"counters": ("set", name, 0), "limits": ("reset_limit", name)}[part])

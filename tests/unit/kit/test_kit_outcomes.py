@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -70,7 +69,6 @@ async def test_only_a_shutdown_returns_a_job_without_counting_the_attempt(cluste
     assert await asyncio.to_thread(program) == attempt
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.cancelling()")
 async def test_a_job_that_awaits_a_cancelled_task_fails_and_its_worker_goes_on(shared):
     queue, stop = shared.queue("mail"), asyncio.Event()
 

@@ -335,8 +335,6 @@ async def test_leadership_may_be_waited_for_again_with_the_same_object(tmp_path:
 async def test_a_snapshot_whose_own_work_was_cancelled_is_a_snapshot_that_failed(tmp_path: Path) -> None:
     class Cancelled(KeyValue):
         async def snapshot(self) -> bytes:  # type: ignore[override]
-            if not self.data and sys.version_info < (3, 11):
-                return super().snapshot()  # otherwise the node would already stop while it starts
             work = asyncio.get_running_loop().create_future()
             work.cancel()
             await work
@@ -346,14 +344,9 @@ async def test_a_snapshot_whose_own_work_was_cancelled_is_a_snapshot_that_failed
     async with raft:
         await raft.wait_for(leader=True)
         await raft.propose(b"a=1")
-        with pytest.raises((SnapshotFailed, Closed)):
+        with pytest.raises(SnapshotFailed):
             await raft.snapshot()
         assert await raft.propose(b"a=2") == b"1"
-        return
-        # Before Python 3.11, this cannot be told from the end of the applier's own task.
-        with pytest.raises(MachineFailed) as caught:
-            await raft.wait(timeout=SOON)
-        assert isinstance(caught.value.__cause__, asyncio.CancelledError)
 
 
 async def test_log_records_of_the_store_name_node_and_term(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -2,7 +2,6 @@
 half done, and faults that hide in a group of errors."""
 
 import asyncio
-import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -159,7 +158,6 @@ async def test_nobody_reads_what_a_failed_store_has_left_half_done(
         await raft.wait()
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="there are no groups")
 async def test_a_full_disk_within_a_task_group_is_this_nodes_fault(tmp_path: Path) -> None:
     class Grouped(KeyValue):
         async def apply(self, command: bytes) -> bytes:  # type: ignore[override]

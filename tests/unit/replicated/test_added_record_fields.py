@@ -18,7 +18,7 @@ PROGRAM = """
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple
 import msgspec
-from typing_extensions import NotRequired, TypedDict
+from typing import NotRequired, TypedDict
 from raftify_ffi import Replicated, Since, command
 
 class Item({base}):

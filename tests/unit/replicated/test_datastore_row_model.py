@@ -13,13 +13,12 @@ from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import count
 from types import SimpleNamespace
-from typing import NamedTuple, NotRequired
+from typing import NamedTuple, NotRequired, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pytest
-from typing_extensions import TypedDict
 
 from raftify_ffi import Refused, Table
 from support.replicated.row_releases import Deployment, release

@@ -6,7 +6,6 @@ import importlib
 import inspect
 import pickle
 import pydoc
-import sys
 from datetime import date
 from pathlib import Path
 from typing import Any
@@ -119,14 +118,12 @@ def module_of(path: Path, source: str) -> Any:
         return importlib.import_module(path.stem)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the syntax needs Python 3.12")
 def test_a_class_may_have_type_parameters_with_string_annotations(tmp_path: Path) -> None:
     described = interface_of(module_of(tmp_path / "generic_table.py", GENERIC).make()).described()
     assert described["fields"] == {"rows": "dict[str, str]"}
     assert described["commands"] == {"put": "(size: 1, value: str) -> str"}
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
 def test_deferred_annotations_may_name_what_is_not_defined_yet(tmp_path: Path) -> None:
     described = interface_of(module_of(tmp_path / "deferred_annotations.py", DEFERRED).Early).described()
     assert described["fields"]["rows"] == "dict[str, {n: int}]"

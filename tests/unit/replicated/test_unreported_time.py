@@ -161,7 +161,7 @@ class World:
 
     async def stop(self, replica: Replica) -> None:
         self.failures += [repr(task.exception()) for task in replica.tasks if task.done()]
-        replica.is_stopped = True  # on Python 3.10, a simultaneous loss of leadership hides the cancellation
+        replica.is_stopped = True
         await cancel_all(replica.tasks)
 
 

@@ -47,7 +47,7 @@ def test_generated_patterns_match_as_in_re(seed: int) -> None:
                 expected = re.compile(pattern)
         except re.error:
             continue
-        # Before Python 3.14, \B does not match an empty string.
+        # `re` matches \B in an empty string. The frozen matcher does not.
         texts = ["".join(choices.choices("aabAÉé1_ \n.-]{", k=choices.randint("\\B" in pattern, 6))) for _ in range(10)]
         try:
             found = [regexp(pattern, text) for text in texts]

@@ -1,7 +1,7 @@
 """The entries of a table's indexes. They follow every write to its rows, including the writes of an undo."""
 
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import batched, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
@@ -101,8 +101,7 @@ class IndexEntries:
         self.entries.clear()
         self.duplicates, self.failures = 0, {}
 
-        remaining = rows.scan()
-        while some := list(islice(remaining, _ROWS_PER_STEP)):
+        for some in batched(rows.scan(), _ROWS_PER_STEP):
             for key, row in some:
                 self.update(key, None, row)
             yield
