@@ -49,23 +49,18 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
     """Returns the settings for versions and library formats. Blocks on disk I/O."""
     facts = store.facts
     is_ambiguous = any(len(hashes) > 1 for hashes in facts.possible_hashes.values())
-    has_conditional_formats = facts.activation_formats or facts.joining_format > 1
-    needs_directory = is_ambiguous or has_conditional_formats or facts.obstacles or facts.mismatch_advice
+    has_several_versions = len(facts.possible_hashes) > 1
+    needs_directory = has_several_versions or is_ambiguous or facts.mismatch_advice
     stored = stored_version(store, directory) if needs_directory else StoredVersion()
     if facts.mismatch_advice and stored.hash and stored.number is None:
         raft_log.warning("this application does not have the cluster's active version; %s", facts.mismatch_advice)
     settings: dict[str, object] = {"activate_format": facts.activates_format}
-
-    # A cluster cannot roll back past its format, so a node requests the oldest one that it needs.
-    pending = []
-    if stored.number is not None:
-        pending = [format for version, format in facts.activation_formats.items() if version > stored.number]
-    joining = facts.joining_format if stored.number is None or not stored.has_cluster else 1
-    if (requested := max([facts.requested_format or store.format, joining, *pending])) < store.format:
-        settings["requested_format"] = requested
+    if facts.requested_format is not None:
+        settings["requested_format"] = facts.requested_format
 
     if facts.supported_versions:
-        active = stored.number or facts.supported_versions[-1][0] - 1
+        newest, _ = facts.supported_versions[-1]
+        active = stored.number or newest - 1
         is_blocked = any(version > active for version in facts.obstacles)
         is_automatic = facts.activates_versions and not is_blocked
         hashes = facts.supported_versions
@@ -74,7 +69,8 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
             hashes = tuple((version, "" if version in migrations else hash) for version, hash in hashes)
         settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes)
         settings["activate_versions"] = is_automatic
-        if is_automatic and pending:
+        is_pending = stored.number is not None and stored.number < newest
+        if is_automatic and is_pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format
     return settings
 

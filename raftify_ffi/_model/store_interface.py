@@ -182,11 +182,6 @@ class StoreFacts:
 
     #: The newest library format that the store wants activated, if that is older than `Store.format`.
     requested_format: int | None = None
-    #: The format that the activation of a version needs. A node requests it only until that version is active.
-    activation_formats: Mapping[int, int] = field(default_factory=dict)
-    #: The format that a node requests instead if its directory is new, or it cannot tell which version is active. A new
-    #: cluster therefore gets it.
-    joining_format: int = 1
     #: What to log if the store lacks the version that its directory has recorded.
     mismatch_advice: str = ""
     #: Whether the node may raise the format of an existing cluster from the start. If not, the store turns on the

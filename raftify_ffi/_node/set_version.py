@@ -1,4 +1,4 @@
-"""`Raft.set_version`: activates a version of the store, after the library format that it needs."""
+"""`Raft.set_version`: activates a version of the store, after the library format on which it may rely."""
 
 import asyncio
 import time
@@ -7,15 +7,15 @@ from .._calls.activation import advice_for_failed_upgrade
 from .._errors import Closed, NotLeader, RaftTimeout
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import Timeout, remaining, seconds
-from .._model.store_interface import Store
+from .._model.store_interface import Store, StoreFacts
 from .conditions import not_ready_error, wait_for_conditions
 from .node_caller import NodeCaller
 
 
 async def set_version(caller: NodeCaller, store: Store, version: int, timeout: Timeout, *, force: bool) -> None:
     default = caller.config.conf_change_request_timeout
-    if needed_format := store.facts.activation_formats.get(version):
-        timeout = await _wait_for_format(caller, version, needed_format, seconds(timeout, default))
+    if _may_precede_format(store.facts, version):
+        timeout = await _wait_for_format(caller, version, store.format, seconds(timeout, default))
 
     timeout = await caller.check_activation(version, timeout, default)
 
@@ -24,8 +24,14 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
         await caller.admin_request(request, timeout, version)
 
 
+def _may_precede_format(facts: StoreFacts, version: int) -> bool:
+    """The leader activates a due format before a version, but only once its store has allowed that format."""
+    later_versions = [number for number, _ in facts.supported_versions[1:]]
+    return version in later_versions and not facts.activates_format
+
+
 async def _wait_for_format(caller: NodeCaller, version: int, needed: int, limit: float | None) -> float | None:
-    """Waits while the leader is about to activate the format that a version needs. Returns the remaining timeout."""
+    """Waits while the leader is about to activate the needed format. Returns the remaining timeout."""
     begun = time.monotonic()
     node, _ = await caller.opened(limit)
     try:

@@ -4,21 +4,17 @@ Users' classes embed these parts, so the parts cannot use the class version. The
 library format instead, which rises once every member requests the next one.
 One class serves all formats, with the markers of `definition/format_markers.py`.
 
-A store supports every format up to `NEWEST_FORMAT`, but requests only the newest one that changes it, because a cluster
-cannot roll back past its format. A class requests the newest format that any of these markers names, in itself or in
-one of its parts, or that it needs in order to activate a version. An optional format comes only with a new cluster, or with
-a class's next version (`versions/requested_format.py`).
+Every class requests `NEWEST_FORMAT`. It still runs the older formats, until all members have been upgraded, and when
+it replays their entries.
 
 The hash of a class version always describes format 1, so members on different releases agree on it.
 """
 
 from typing import Final
 
-#: The newest format that changed every replicated class, such as the encoding of calls or snapshots.
-CLASS_FORMAT: Final = 2
-#: The newest format that changed `SqliteStore`.
+#: The newest format that changed `SqliteStore`, and the one that it requests.
 SQL_FORMAT: Final = 3
-#: The newest format that this release supports.
+#: The newest format that this release supports, and the one that every class requests.
 NEWEST_FORMAT: Final = 9
 #: The format of a thread that may be working for a command, but cannot know that command's format. Old entries replay by
 #: it, so never change it.
@@ -51,37 +47,32 @@ EXTRA_TYPES_UPGRADE_FORMAT: Final = 3
 EMPTY_PART_FORMAT: Final = 2
 #: A snapshot may split the value of one dict key across rows.
 SPLIT_VALUE_FORMAT: Final = 2
-#: A call that creates a part in a dict of parts uses the defaults in its class body. Only such classes request this.
+#: A call that creates a part in a dict of parts uses the defaults in its class body.
 CLASS_DEFAULT_FORMAT: Final = 5
-#: A `before=` version gets the old fields whose types are equal or wider, and a failed `upgrade` changes nothing. Only
-#: classes with such a migration request this.
+#: A `before=` version gets the old fields whose types are equal or wider, and a failed `upgrade` changes nothing.
 CARRY_OVER_FORMAT: Final = 6
-#: A table accepts a row in which a command has set a field that is not active yet, and discards that value. Only classes
-#: whose rows contain dataclasses or Structs request this. They do so before they add a field, to have it by then.
+#: A table accepts a row in which a command has set a field that is not active yet, and discards that value.
 INACTIVE_ROW_FIELD_FORMAT: Final = 7
-#: An activation checks only the fields that it has used or converted. A class requests this while one is pending.
+#: An activation checks only the fields that it has used or converted.
 TOUCHED_FIELDS_FORMAT: Final = 7
 #: An activation keeps the rows of a table whose new type has the same encoding.
 KEPT_ROWS_FORMAT: Final = 7
 #: A table that an activation's method assigns is converted after the method, unless that uses it.
 ASSIGNED_TABLE_FORMAT: Final = 7
-#: A command accepts a dataclass that has both slots and a `__dict__`. Only classes with such an argument request this.
+#: A command accepts a dataclass that has both slots and a `__dict__`.
 MIXED_SLOTS_FORMAT: Final = 8
-#: Every leader makes sure that it can decode a call, so a node that cannot do so stops instead of rejecting it. This
-#: is optional, for classes with a command that takes a collection of models.
+#: Every leader makes sure that it can decode a call, so a node that cannot do so stops instead of rejecting it.
 PRICED_MODELS_FORMAT: Final = 9
-#: The rows of a table keep named time zones. This is optional, for classes whose rows can hold a `datetime` or a `time`.
+#: The rows of a table keep named time zones.
 ZONED_ROW_FORMAT: Final = 9
 #: A model in the state may hold a default outside its field's type, or lack its type arguments (`codec/exact_models.py`).
-#: Only classes with such a model outside their tables request this.
 EXACT_MODEL_FORMAT: Final = 9
 #: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked
-#: (`codec/patterns.py`). This is optional, for classes with such an argument.
+#: (`codec/patterns.py`).
 LINEAR_PATTERN_FORMAT: Final = 9
-#: A command may scan a table with a shorter tuple as a bound. This is optional, for classes with a table whose key is a
-#: tuple of `str`, `bytes` and `int`.
+#: A command may scan a table with a shorter tuple as a bound.
 SHORT_BOUND_FORMAT: Final = 9
-#: A class may be a datastore. Only such classes request this, and the head of their state names at least this format.
+#: A class may be a datastore. The head of its state names at least this format.
 DATASTORE_FORMAT: Final = 9
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
@@ -90,7 +81,7 @@ DATASTORE_FORMAT: Final = 9
 ALARM_DURATION_FORMAT: Final = 2
 #: Such a string is invalid if a number in it has no clear unit, as in "1h 30".
 STRICT_DURATION_FORMAT: Final = 3
-#: An alarm rejects nan instead of firing immediately. This is optional, for classes with their own `on_alarm`.
+#: An alarm rejects nan instead of firing immediately.
 NAN_ALARM_FORMAT: Final = 9
 #: A new leader reports the time immediately.
 EARLY_TIME_REPORT_FORMAT: Final = 2

@@ -8,7 +8,7 @@ from typing import Any
 from uuid import UUID
 
 from .._legacy.format_1_messages import message_in
-from .formats import CLASS_FORMAT
+from .formats import NEWEST_FORMAT
 
 
 class EntryRandom:
@@ -18,7 +18,7 @@ class EntryRandom:
 
     __slots__ = ("_blocks", "_format", "_left", "_seed")
 
-    def __init__(self, seed: bytes, format: int = CLASS_FORMAT) -> None:
+    def __init__(self, seed: bytes, format: int = NEWEST_FORMAT) -> None:
         #: The library format, which only affects the wording of errors.
         self._format = format
         self._seed = seed
@@ -26,7 +26,7 @@ class EntryRandom:
         self._left = b""
 
     @classmethod
-    def of(cls, command: bytes, index: int, time: float, format: int = CLASS_FORMAT) -> EntryRandom:
+    def of(cls, command: bytes, index: int, time: float, format: int = NEWEST_FORMAT) -> EntryRandom:
         """Returns a generator seeded from a command and its position in the log."""
         place = index.to_bytes(8, "big") + round(time * 1e6).to_bytes(8, "big")
         return cls(hashlib.sha256(place + command).digest(), format)

@@ -5,8 +5,7 @@ from typing import TYPE_CHECKING, ClassVar
 from .. import Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
-from .._replicated.api.parts import DictField, OrderedTable, changed_in, costs
-from .._replicated.formats import RESTORED_FIELDS_FORMAT
+from .._replicated.api.parts import DictField, OrderedTable, costs
 from ._common.declaration import kit_part
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.paging import PageSize, page_of
@@ -15,7 +14,6 @@ from ._common.runner import BlockingHandle
 from ._common.values import text_of
 
 
-@changed_in(RESTORED_FIELDS_FORMAT)
 @kit_part
 class Counters(Replicated):
     """The state machine behind `Counter`. Counters with the value 0 are not stored."""

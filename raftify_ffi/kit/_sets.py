@@ -15,7 +15,6 @@ from .._replicated.api.parts import (
     GroupedTable,
     Removed,
     StoredGroups,
-    changed_in,
     costs,
     entry_size,
     group_overhead,
@@ -24,7 +23,6 @@ from .._replicated.api.parts import (
     pieces,
     reserve_result,
 )
-from .._replicated.formats import RESTORED_FIELDS_FORMAT
 from ._common.declaration import kit_part
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length
@@ -92,7 +90,6 @@ def _add_growth(name: str, members: list[bytes]) -> int:
     return sum(entry_size(overhead + len(member) + member.count(0), 0) for member in members)
 
 
-@changed_in(RESTORED_FIELDS_FORMAT)
 @kit_part
 class Sets(Replicated):
     """The state machine behind `Set`. Empty sets are not stored."""

@@ -29,9 +29,8 @@ class Alone:
         self.store = self.machine or inspect_store(store)
         #: It finds nothing in a byte-level store.
         self.finder = MistakeFinder() if self.machine is None else MistakeFinder.without_node(self.machine)
-        self._requested_format = self.store.facts.requested_format or self.store.format
         #: The active library format. It starts as that of a new cluster.
-        self.format = max(self._requested_format, self.store.facts.joining_format)
+        self.format = self.store.facts.requested_format or self.store.format
         self._version = 1 if self.machine is None else self.machine.interface.version
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
@@ -125,8 +124,8 @@ class Alone:
             if version > self.machine.interface.version:
                 return obstacle
         try:
-            format = max(self.format, self._requested_format, *self.machine.facts.activation_formats.values())
-            await self.machine.upgrade(max(self.machine.interfaces), self.machine.state.raft.index + 1, format)
+            index = self.machine.state.raft.index + 1
+            await self.machine.upgrade(max(self.machine.interfaces), index, self.machine.format)
         except Exception as error:
             return text_of(error)
         return ""

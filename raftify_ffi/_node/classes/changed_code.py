@@ -38,8 +38,7 @@ from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
 from ..._model.config import Config, DefaultPolicy
 from ..._replicated.api.classes import Interface
-from ..._replicated.api.nodes import Benefit, CodeChecks, Machine, needs_carry_over, with_hint
-from ..._replicated.formats import CARRY_OVER_FORMAT
+from ..._replicated.api.nodes import Benefit, CodeChecks, Machine, with_hint
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .development_advice import with_development_advice
@@ -361,10 +360,6 @@ class CodeWatch(CodeChecks):
                     f"the code of {listed_commands(names)} differs between nodes {self._node_id} and {member}; run "
                     "the same release on every member"
                 )
-
-        older = [node_id for node_id, format in status.format.supported.items() if format < CARRY_OVER_FORMAT]
-        if older and needs_carry_over(declared[version - 1], declared[version]):
-            return f"node {older[0]} cannot carry over the fields that this migration keeps; upgrade raftify_ffi there"
         return ""
 
     # ---- reports -----------------------------------------------------------------------------------------------------

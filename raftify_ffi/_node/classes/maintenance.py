@@ -10,7 +10,6 @@ from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
 from ..._replicated.api.nodes import Machine
-from ..._replicated.formats import NEWEST_FORMAT
 from ..._util.cancel_scope import cancel_all
 from ..leadership import LibraryMember, Member
 from ..node_caller import NodeCaller
@@ -57,7 +56,7 @@ async def run_maintenance(
 
 def _allow_new_format(node: RunningNode, machine: Machine) -> None:
     format = node.status().format
-    if machine.has_begun and (format is None or format.active < NEWEST_FORMAT):
+    if machine.has_begun and (format is None or format.active < machine.format):
         # Not earlier: a new format would lock another application out of its own log.
         with suppress(RaftError):  # the node has stopped
             node.native.allow_new_format()

@@ -8,7 +8,6 @@ from ..machine.inactive_fields import inactive_fields
 from ..machine.machine import Machine
 from ..machine.queries import answer_local_query
 from ..size.estimate import TIME_SHARE
-from ..versions.preflight import needs_carry_over
 from ..versions.schema import Change
 
 __all__ = [
@@ -22,6 +21,5 @@ __all__ = [
     "ReplayChecks",
     "answer_local_query",
     "inactive_fields",
-    "needs_carry_over",
     "with_hint",
 ]

@@ -3,7 +3,7 @@
 from ..codec.table_types import TableBacked
 from ..definition.accounts import containers_in
 from ..definition.costs import collect_result, costs, heartbeat, reserve_result
-from ..definition.format_markers import Added, Derived, Removed, added_in, changed_in, internal_in
+from ..definition.format_markers import Added, Derived, Removed, added_in, internal_in
 from ..definition.replicated import declared_fields_only
 from ..definition.state_id import QUERY_NAME, StateId, split_result, wrap_query
 from ..restored import is_lost, lost_in
@@ -36,7 +36,6 @@ __all__ = [
     "Timed",
     "added_in",
     "bound_between",
-    "changed_in",
     "collect_result",
     "containers_in",
     "costs",

@@ -1,6 +1,5 @@
 """Recognizes the record classes whose instances are nothing but their fields."""
 
-import dataclasses
 import enum
 import inspect
 import types
@@ -67,11 +66,6 @@ def slot_fields(cls: Any) -> set[str]:
     """Returns the fields that a record keeps in slots."""
     names = field_names(cls) or ()
     return {name for name in names if isinstance(_class_attribute(cls, name), types.MemberDescriptorType)}
-
-
-def mixes_slots_and_dict(cls: Any) -> bool:
-    """Whether a class is a dataclass that has both a `__dict__` and fields in slots."""
-    return dataclasses.is_dataclass(cls) and cls.__dictoffset__ != 0 and bool(slot_fields(cls))  # type: ignore[union-attr]
 
 
 def _class_attribute(cls: Any, name: str) -> Any:

@@ -136,7 +136,6 @@ class Datastore(Replicated, atomic=True):
     """
 
     __raftify_rules__ = _DatastoreRules()
-    __raftify_format__ = DATASTORE_FORMAT
     #: The entries of `retired=`, with and without the inherited ones.
     __raftify_retired__: ClassVar[frozenset[str]] = frozenset()
     __raftify_own_retired__: ClassVar[frozenset[str]]

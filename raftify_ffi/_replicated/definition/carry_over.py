@@ -96,14 +96,14 @@ class CarryOver:
     def _has_old_classes(self, source: str, name: str, value: Any) -> bool:
         """`upgrade` may have converted the items of the value in place."""
         if source not in self._old.fields or name not in self._new.fields or source in self._old.tables:
-            return has_classes(self._old, source)
+            return _has_classes(self._old, source)
         old_only = {cls for _, cls in self._old.fields[source].classes} - {
             cls for _, cls in self._new.fields[name].classes
         }
         return bool(old_only) and any(kind in old_only for kind, _ in contents(value))
 
 
-def has_classes(layout: Layout, name: str) -> bool:
+def _has_classes(layout: Layout, name: str) -> bool:
     """Returns whether an attribute holds records, enums or parts, of which another version may have its own copies."""
     kind = layout.fields.get(name)
     return name in layout.parts or (kind is not None and bool(kind.records or kind.enums))

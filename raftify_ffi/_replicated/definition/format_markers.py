@@ -9,8 +9,7 @@
 - An index over other fields is marked `Derived(factory)`. It is neither stored nor hashed, and
   `Replicated._finish_loading` rebuilds it.
 - A command is added with `@added_in(2)`, or hidden from callers with `@internal_from(2)`. `@internal_in(3)` does both.
-- A command that changes its behaviour compares `self.raft._format` with a constant that names the change, and its
-  class is marked `@changed_in(2)`.
+- A command that changes its behaviour compares `self.raft._format` with a constant that names the change.
 
 A field that users mark with `Since` works the same way: in the versions that lack it, it counts as `Added(NO_FORMAT, …)`.
 """
@@ -62,16 +61,6 @@ class Converting(Protocol):
         """Adds a piece of a field to an object that started with its defaults. Fields arrive in the order of their
         declaration, and may be split differently than they were saved.
         """
-
-
-def changed_in[T: type[Any]](format: int) -> Callable[[T], T]:
-    """Marks a class that behaves differently from this library format on."""
-
-    def mark(cls: T) -> T:
-        cls.__raftify_format__ = max(format, getattr(cls, "__raftify_format__", 1))
-        return cls
-
-    return mark
 
 
 def added_in[C: Command[Any, Any, Any]](format: int) -> Callable[[C], C]:

@@ -19,7 +19,6 @@ from ..codec.additions import Addition, Default, NotDefault, added, fill, split_
 from ..codec.annotations import Kind, OlderKinds, analyze_type
 from ..codec.coders import decoder, encoder
 from ..codec.result_encoder import ResultEncoder
-from ..codec.type_info import ModelType, repeats
 from ..codec.values import Codec
 from ..context import RUNNING
 from .arguments import ArgumentCodec, Arguments
@@ -144,11 +143,6 @@ class Signature:
     def note(self) -> bytes:
         """What a datastore's calls say about the caller's release, in encoded form. Empty for other classes."""
         return self._arguments.note
-
-    @property
-    def repeats_models(self) -> bool:
-        """Whether a call can have any number of pydantic models."""
-        return any(kind.models and repeats(kind.info, ModelType) for kind in self.declared.kinds.values())
 
     @property
     def _shown(self) -> str:

@@ -56,7 +56,7 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
     if has_upgrade(cls):
         return
     if new.is_datastore and _may_have_been_edited(old, new):
-        return  # `preflight.obstacles` blocks the activation, if that is still to come
+        return  # `activation_obstacles` blocks the activation, if that is still to come
     old_name = f"{before.__module__}.{before.__name__}" if before.__name__ == cls.__name__ else before.__name__
     had = old.described()["fields"]
     missing = carry_over_of(old, new).missing

@@ -27,7 +27,7 @@ from ..snapshot.read_back import ReadBack
 from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
-from ..versions.requested_format import may_move_zones_to_rows, replaces_field_with_times
+from ..versions.moved_zones import may_move_zones_to_rows, replaces_field_with_times
 from .class_facts import ClassFacts
 from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active

@@ -8,8 +8,7 @@ from ..._model.store_interface import StoreFacts
 from ..definition.hashes import hash_of, possible_hashes
 from ..definition.interface import Interface, heartbeat_prefixes, in_format
 from ..definition.replicated import Replicated
-from ..formats import TOUCHED_FIELDS_FORMAT
-from ..versions.requested_format import activation_formats, activation_obstacles, optional_format, requested_format
+from ..versions.preflight import activation_obstacles
 from ..versions.schema import mismatch_advice
 
 #: The maximum number of versions that a node can announce.
@@ -27,16 +26,11 @@ class ClassFacts(StoreFacts):
 def facts_of(cls: type[Replicated], declared: dict[int, Interface], timed: TimedParts) -> ClassFacts:
     """`declared` has the interfaces of all versions of the class."""
     hashes = tuple((number, hash_of(one)[:8].hex()) for number, one in in_format(declared, 1).items())
-    formats = activation_formats(cls)
-    pending_format = TOUCHED_FIELDS_FORMAT if TOUCHED_FIELDS_FORMAT in formats.values() else 1
     return ClassFacts(
         supported_versions=hashes[-_MAX_VERSIONS:],
         possible_hashes={number: possible_hashes(one) for number, one in declared.items()},
         obstacles=activation_obstacles(cls),
         activates_versions=cls.__raftify__.activate == "auto",
-        requested_format=requested_format(cls),
-        activation_formats=formats,
-        joining_format=max(pending_format, optional_format(cls)),
         activates_format=False,
         mismatch_advice=mismatch_advice(declared.values()),
         renewal_prefixes=heartbeat_prefixes(declared),

@@ -13,7 +13,6 @@ from ..codec.added_values import find_value, types_within
 from ..codec.additions import Default, fill, strip
 from ..codec.annotations import analyze_type, kind_at
 from ..codec.coders import encoder
-from ..codec.compare import field_names
 from ..codec.defaults import is_constant_factory
 from ..codec.records import is_only_data
 from ..codec.rows import RowEncoder, row_decoder
@@ -58,9 +57,7 @@ class TableType:
         self.had_strict_bounds = isinstance(self.key.encoding, tuple) and has_only_original_types(self.key.encoding)
         #: The dict with the same contents.
         self.as_dict: Any = dict[arguments]  # type: ignore[valid-type,misc]
-        #: Whether the rows contain a dataclass or a Struct.
-        self.has_objects = any(field_names(cls) is not None for _, cls in self._value.classes)
-        #: Whether they contain a `datetime` or a `time`.
+        #: Whether the rows contain a `datetime` or a `time`.
         self.has_times = self._value.times
         self.has_mutable_rows = not self._value.fixed
         self._encode = RowEncoder(self._value).encode

@@ -1,4 +1,4 @@
-"""What a class alone tells about the activation of a version: whether it would fail, and which library format it needs.
+"""What a class alone tells about the activation of a version: whether it would fail.
 
 A logged activation ends the option to roll back even if it fails, so callers check this before they propose one. The
 class itself is never rejected for it, because its activation may be in an old log.
@@ -7,14 +7,14 @@ class itself is never rejected for it, because its activation may be in an old l
 import ast
 import inspect
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, NamedTuple
 
-from ..codec.widening import unchanged
 from ..context import RESERVED_ATTRIBUTE
-from ..definition.carry_over import has_classes
 from ..definition.direct_calls import as_written
 from ..definition.interface import Interface
 from ..definition.methods import Method
+from ..definition.replicated import versions_of
 from ..definition.upgrades import carry_over_of, has_upgrade
 from .class_checks import problems_of_upgrade
 from .sources import syntax_of
@@ -55,42 +55,13 @@ def _is_data(interface: Interface, name: str) -> bool:
     return name in interface.attributes or not hasattr(interface.cls, name)
 
 
-def needs_carry_over(old: Interface, new: Interface) -> bool:
-    """Returns whether a migration relies on `CARRY_OVER_FORMAT`."""
-    if old.cls is new.cls:
-        return False
-    plan = carry_over_of(old, new)
-    if has_upgrade(new.cls):
-        return bool(_own(new, {*plan.carried, *plan.defaults}) - _assignments(new).possible)
-
-    if not new.described()["fields"].items() <= old.described()["fields"].items():
-        return True
-    return any(
-        field.kind.annotation != old.fields[name].kind.annotation and bool(field.kind.records or field.kind.enums)
-        for name, field in new.fields.items()
-        if field.table is None
-    )
+def activation_obstacles(cls: type[Any]) -> dict[int, str]:
+    """Maps each version that must not be activated to the reason."""
+    versions = [interface for _, interface in sorted(versions_of(cls).items())]
+    return {new.version: text for old, new in pairwise(versions) if (text := next(_obstacles(old, new), ""))}
 
 
-def may_use_carry_over(old: Interface, new: Interface) -> bool:
-    """Returns whether a migration may succeed only in `CARRY_OVER_FORMAT`."""
-    if old.cls is new.cls:
-        return False
-    plan = carry_over_of(old, new)
-    changed = [name for name in old.attributes if plan.carried.get(name) is not unchanged]
-    if any(has_classes(old.layout, name) for name in changed):
-        return True
-    if has_upgrade(new.cls):
-        return bool(_own(new, {*plan.carried, *plan.defaults}) - _assignments(new).certain)
-    return needs_carry_over(old, new)
-
-
-def _own(interface: Interface, names: set[str]) -> set[str]:
-    """Omits the library's own attributes, which every format carries over."""
-    return names - {*interface.layout.added, *interface.layout.derived}
-
-
-def obstacles(old: Interface, new: Interface) -> Iterator[str]:
+def _obstacles(old: Interface, new: Interface) -> Iterator[str]:
     """Yields the reasons why the next version must not be activated."""
     kind = new.cls.__name__
     yield from problems_of_upgrade(old, new, is_old_strict=True)

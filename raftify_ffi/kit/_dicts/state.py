@@ -29,7 +29,6 @@ from ..._replicated.api.parts import (
     Added,
     Derived,
     added_in,
-    changed_in,
     collect_result,
     costs,
     internal_in,
@@ -40,7 +39,6 @@ from ..._replicated.formats import (
     CHECKPOINT_FORMAT,
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
-    RESTORED_FIELDS_FORMAT,
 )
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
@@ -93,7 +91,6 @@ class _Edit(NamedTuple):
     changes: Literal["value", "ttl"]
 
 
-@changed_in(RESTORED_FIELDS_FORMAT)
 @kit_part
 class Dicts(Timed):
     """The state machine behind `Dict`. Empty dicts are not stored.

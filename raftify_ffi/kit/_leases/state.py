@@ -23,13 +23,11 @@ from ..._replicated.api.parts import (
     Added,
     Derived,
     added_in,
-    changed_in,
     collect_result,
     costs,
     heartbeat,
     reserve_result,
 )
-from ..._replicated.formats import BOUNDED_STEP_FORMAT
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex
@@ -133,7 +131,6 @@ def _claim_growth(name: str, owner: str, ttl: float, room: int, together: int, v
     return _CLAIM_BYTES + text_size(name, name, owner, value)
 
 
-@changed_in(BOUNDED_STEP_FORMAT)
 @kit_part
 class Leases(Timed):
     """The state machine behind locks, semaphores, elections, groups and barriers.

@@ -28,7 +28,6 @@ from ..._replicated.api.parts import (
     OrderedTable,
     Removed,
     added_in,
-    changed_in,
     costs,
     internal_in,
     pieces,
@@ -37,7 +36,6 @@ from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     GRADUAL_PRUNING_FORMAT,
     RATE_CHANGE_FORMAT,
-    RESTORED_FIELDS_FORMAT,
 )
 from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
@@ -79,7 +77,6 @@ class LimiterInfo:
     full_in: float
 
 
-@changed_in(RESTORED_FIELDS_FORMAT)
 @kit_part
 class Limits(Replicated):
     """The state machine behind `Limiter`."""

@@ -19,7 +19,6 @@ from ..._legacy.format_1_messages import message_in
 from ..._replicated.api.parts import (
     Added,
     added_in,
-    changed_in,
     collect_result,
     costs,
     heartbeat,
@@ -27,7 +26,6 @@ from ..._replicated.api.parts import (
     reserve_result,
 )
 from ..._replicated.formats import (
-    BOUNDED_STEP_FORMAT,
     BUSY_WORKER_COUNT_FORMAT,
     JOB_TTL_FORMAT,
     QUEUE_GROUP_FORMAT,
@@ -100,7 +98,6 @@ _QUEUE_RECHECK_S: Final = 10.0
 _STATE_NAMES: Final = {state: name for name, state in STATES.items()}
 
 
-@changed_in(BOUNDED_STEP_FORMAT)
 @kit_part
 class Queues(Dispatcher):
     """The state machine behind `Queue` and `Timers`. A queue is created by its first job, worker or timer."""

@@ -10,7 +10,7 @@ from support.compat.format_8_classes import ARCHIVE, PEERS, PORTS
 from support.compat.released import load, restore
 from support.harness import QUICK_ELECTIONS, free_addrs, nodes_at
 from support.polling import TIMEOUT, until
-from support.programs.format_8_node import CALLS, NEXT_RELEASES, Archive, Calendar, Desk, Members, OldCalendar, outcomes
+from support.programs.format_8_node import CALLS, Archive, Calendar, Desk, Members, OldCalendar, outcomes
 
 #: What the calls add to the state in format 9.
 ADDED = {
@@ -32,15 +32,10 @@ def running(cls, log_dir, peers):
 
 async def continue_in_format_9(cls, log_dir, peers, recorded):
     """Returns the state after further calls, and backs it up beside `log_dir`."""
-    if cls in NEXT_RELEASES:
-        async with running(cls, log_dir, peers) as (raft,):
-            assert await raft.call(cls.everything) == recorded["state"]
-            await raft.verify(timeout=TIMEOUT)
-            assert raft.status.format.active == recorded["format"]
-
-    async with running(NEXT_RELEASES.get(cls, cls), log_dir, peers) as (raft,):
+    async with running(cls, log_dir, peers) as (raft,):
         assert await raft.call(cls.everything) == recorded["state"]
-        await until(lambda: raft.status.format.active == 9)
+        await until(lambda: raft.status.format.active >= 9)
+        await raft.verify(timeout=TIMEOUT)
         await raft.snapshot()
 
         await outcomes(raft.addr, cls)
@@ -83,11 +78,13 @@ async def test_calls_in_format_8_have_the_outcomes_of_0_8_0(cls, tmp_path, monke
         assert await outcomes(raft.addr, cls) == recorded["outcomes"]
 
 
-async def test_a_migration_of_an_existing_cluster_waits_for_format_9(tmp_path):
+async def test_a_migration_of_an_existing_cluster_waits_for_format_9(tmp_path, monkeypatch):
     peers = dict(enumerate(free_addrs(3), 1))
-    async with running(OldCalendar, tmp_path, peers) as (raft, *_):
-        await raft.call(OldCalendar.plan, "Europe/Berlin")
-        assert raft.status.format.active == 2
+    with monkeypatch.context() as older:
+        older.setattr(machine, "NEWEST_FORMAT", 2)
+        async with running(OldCalendar, tmp_path, peers) as (raft, *_):
+            await raft.call(OldCalendar.plan, "Europe/Berlin")
+            assert raft.status.format.active == 2
 
     async with running(Calendar, tmp_path, peers) as (raft, *_):
         await raft.set_version(2, timeout=TIMEOUT)

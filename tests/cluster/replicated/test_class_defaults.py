@@ -6,7 +6,6 @@ import pytest
 
 from raftify_ffi import ApplyError, InvalidConfig, Raft, Replicated, command
 from raftify_ffi._replicated.machine import machine
-from raftify_ffi._replicated.versions.requested_format import requested_format
 from support.harness import one_node
 from support.polling import until
 
@@ -37,7 +36,6 @@ async def test_they_work_in_classes_subclasses_and_parts(tmp_path):
             assert await raft.at("many", "a").call(Counter.add) == await raft.at("one").call(Counter.add) == 10 + run
             assert await raft.call(Counters.add) == 20 + run
             await raft.snapshot()
-    assert [requested_format(one) for one in (Counter, Counters)] == [2, 5]
 
 
 async def test_a_call_that_failed_in_an_older_format_fails_in_the_replay_too(tmp_path, monkeypatch):
@@ -47,7 +45,7 @@ async def test_a_call_that_failed_in_an_older_format_fails_in_the_replay_too(tmp
             with pytest.raises(ApplyError, match="__init__ does not set it"):
                 await raft.at("many", "a").call(Counter.add)
     async with one_node(tmp_path, Counters()) as raft:
-        await until(lambda: raft.status.format.active == 5)
+        await until(lambda: raft.status.format.active >= 5)
         assert await raft.at("many", "a").call(Counter.add) == 11
 
 

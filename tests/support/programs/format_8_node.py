@@ -149,22 +149,6 @@ class CarelessMembers(Replicated, name="Members"):
         raise NotImplementedError
 
 
-class NextCalendar(Calendar, name="Calendar", version=3, before=OldCalendar):
-    upgrade = Calendar.upgrade
-
-    @command(since=3)
-    def added(self) -> None:
-        pass
-
-
-class NextMembers(Members, name="Members", version=2):
-    @command(since=2)
-    def added(self) -> None:
-        pass
-
-
-#: The releases that bring format 9 to the classes that work without it.
-NEXT_RELEASES = {Calendar: NextCalendar, Members: NextMembers}
 CALLS = {
     Calendar: [(Calendar.plan, "Europe/Berlin"), (Calendar.repeat_last,), (Calendar.open, "Asia/Tokyo")],
     Desk: [(method, is_exact) for method in (Desk.open, Desk.write) for is_exact in (True, False)],

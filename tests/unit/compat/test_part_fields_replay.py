@@ -2,8 +2,7 @@
 
 import pytest
 
-from raftify_ffi import Replicated, Timed, command, kit
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi import Replicated, command, kit
 from support.replicated.replica import Replica
 
 
@@ -101,8 +100,3 @@ async def test_a_log_that_spans_the_formats_replays_from_any_snapshot() -> None:
 
     for restarts_in in (None, 2, 3, 4):
         assert await removed(restarts_in) == ["'e'", "'a'", "'d'", "b", "c"]
-
-
-def test_only_the_parts_that_format_4_changes_request_it() -> None:
-    parts = (kit.Counters, kit.Limits, kit.Sets, kit.Dicts, kit.Queues, kit.Leases)
-    assert ({requested_format(part) for part in parts}, requested_format(Timed)) == ({4}, 2)

@@ -12,10 +12,9 @@ import pytest
 
 from raftify_ffi import Replicated
 from raftify_ffi._replicated.context import RUNNING
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, TOUCHED_FIELDS_FORMAT
+from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
 from raftify_ffi._replicated.machine import slices
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.versions.requested_format import activation_formats
 from support.replicated.generated_activations import outcome_of, program
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -117,7 +116,7 @@ async def test_a_row_that_lacks_a_field_keeps_the_old_default(load: Load) -> Non
 )
 async def test_an_untouched_field_is_not_checked(load: Load, new: str, method: str) -> None:
     module = shop(load, "dict[int, Shelf]", new, method)
-    replica = await deployed(module, {1: module.Shelf()}, activation_formats(module.New)[2])
+    replica = await deployed(module, {1: module.Shelf()}, TOUCHED_FIELDS_FORMAT)
     await replica.upgrade(2)
     assert not module.made
 
@@ -275,12 +274,6 @@ class Shelf("""
     assert module.made[0] == "saved"
 
 
-def test_an_upgrade_that_converts_a_table_requests_the_format_in_which_it_pauses(load: Load) -> None:
-    method = UPGRADE + "self.data = old.data; self.total = 0; self.pinned = []"
-    module = shop(load, "Table[int, int]", "Table[int, float]", method)
-    assert activation_formats(module.New) == {2: TOUCHED_FIELDS_FORMAT}
-
-
 async def test_an_old_format_renews_parts_and_their_tables_in_slices(
     load: Load, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -293,7 +286,7 @@ class Base("""
     module = load(SHOP, {"class Base(": parts, "OLD": "dict[int, Loose]", "NEW": "dict[int, Packed]"})
     part = module.Loose()
     part.rows = dict.fromkeys(range(50), module.Counted("a"))
-    replica = await deployed(module, {1: part}, CLASS_FORMAT)
+    replica = await deployed(module, {1: part}, 2)
     activation = await paused_activation(replica, module, monkeypatch)
     assert 0 < len(module.made) < 50
     await activation

@@ -5,9 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftify_ffi import Replicated, Timed, command, kit
+from raftify_ffi import Timed, command
 from raftify_ffi._replicated.formats import NAN_ALARM_FORMAT
-from raftify_ffi._replicated.versions.requested_format import optional_format
 from support.kit.clock import later
 from support.replicated.replica import Replica
 
@@ -26,13 +25,6 @@ class Bell(Timed):
 
 class AtomicBell(Bell, atomic=True):
     pass
-
-
-class Tower(Replicated):
-    bell: Bell
-
-    def __init__(self) -> None:
-        self.bell = Bell()
 
 
 @pytest.mark.parametrize("cls", [Bell, AtomicBell])
@@ -81,11 +73,3 @@ async def test_a_negative_delay_is_due_and_an_infinite_one_never_is(
     replica.state.alarms.pass_time(0, 0.0, replica.machine.index)
     await replica.restart()
     assert replica.state.alarms.ringing() == ("bell" if is_due else None)
-
-
-def test_only_a_class_that_handles_its_own_alarms_gains_from_the_format() -> None:
-    class Extended(kit.SharedState):
-        pass
-
-    assert optional_format(Bell) == optional_format(Tower) == NAN_ALARM_FORMAT
-    assert optional_format(Extended) == optional_format(kit.SharedState) == 1

@@ -11,9 +11,8 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
-from raftify_ffi import Replicated, Since, Table, command
+from raftify_ffi import Replicated, Since, command
 from raftify_ffi._replicated.snapshot import chunks
-from raftify_ffi._replicated.versions.requested_format import requested_format
 from support.replicated.replica import Replica
 
 T = TypeVar("T")
@@ -103,7 +102,6 @@ async def test_a_default_outside_its_type_is_restored_exactly(annotation, defaul
     restored = replica.state.values[0]
     assert (repr(restored), restored.model_fields_set) == (repr(model()), set())
     assert await digest(replica) == before
-    assert requested_format(type(replica.state)) == 9
     with pytest.raises(TypeError, match=r"Desk\.values holds"):
         await filled(model, model, format=8).snapshot()
 
@@ -281,19 +279,3 @@ async def test_a_migration_fails_if_the_new_model_cannot_hold_an_old_default():
     await replica.restart(Desk)
     with pytest.raises(TypeError, match=r"version 1 of Desk stays active: .* in Model\.price"):
         await replica.upgrade(2)
-
-
-def test_other_classes_do_not_request_format_9():
-    class Plain(BaseModel):
-        status: Status = Status.OPEN
-        name: str = None
-        price: float = 0
-        amount: Decimal = 0
-        tags: set[str] = set()
-        address: Address = Address(city="Bonn")
-        due: datetime = BERLIN
-
-    class Rows(Replicated):
-        pages: Table[int, Page[str]]
-
-    assert (requested_format(desk(Plain, Plain)), requested_format(Rows)) == (2, 7)

@@ -7,8 +7,7 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, Since, Table, command
-from raftify_ffi._replicated.formats import CLASS_FORMAT, INACTIVE_ROW_FIELD_FORMAT
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi._replicated.formats import INACTIVE_ROW_FIELD_FORMAT
 from support.replicated.replica import Replica
 
 
@@ -44,7 +43,7 @@ async def upgraded(old: Any, new: Any, format: int) -> Replica:
 @pytest.mark.parametrize("slots", [False, True])
 async def test_old_and_new_code_store_the_same_rows(tags: type, slots: bool) -> None:
     old, new = release(1, tags, slots), release(2, tags, slots)
-    format = requested_format(old)
+    format = INACTIVE_ROW_FIELD_FORMAT
     first, second = Replica(old, format=format), await upgraded(old, new, format)
 
     first.call(old.place)
@@ -84,13 +83,6 @@ async def test_a_value_that_is_assigned_to_a_struct_is_discarded() -> None:
         return Shop
 
     old, new = shop(1), shop(2)
-    replica = await upgraded(old, new, requested_format(old))
+    replica = await upgraded(old, new, INACTIVE_ROW_FIELD_FORMAT)
     replica.call(new.add)
     assert msgspec.structs.astuple(replica.state.lines[0]) == (1.5, "")
-
-
-def test_a_table_of_tuples_needs_no_new_format() -> None:
-    class Totals(Replicated):
-        totals: Table[str, tuple[int, float]]
-
-    assert requested_format(Totals) == CLASS_FORMAT

@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from raftify_ffi import Refused, Replicated, command
-from raftify_ffi._replicated.formats import CLASS_FORMAT, MIXED_SLOTS_FORMAT
-from raftify_ffi._replicated.versions.requested_format import requested_format
+from raftify_ffi import Refused
+from raftify_ffi._replicated.formats import MIXED_SLOTS_FORMAT
 from support.replicated.replica import Replica, holder_of
 
 
@@ -50,16 +49,3 @@ def test_a_call_must_still_have_exactly_the_fields(cls: Any, fields: dict[str, A
     replica = Replica(holder_of(cls), format=MIXED_SLOTS_FORMAT)
     with pytest.raises(Refused, match="unknown or missing"):
         replica.apply(replica.machine.interface.beginning("put") + msgpack.encode({"value": fields}))
-
-
-def test_only_a_class_with_such_an_argument_requests_the_format() -> None:
-    class Returns(Replicated):
-        last: Customer | None = None
-
-        @command
-        def latest(self) -> Customer | None:
-            return self.last
-
-    with_part = type("Root", (Replicated,), {"__annotations__": {"part": holder_of(list[Customer])}})
-    assert requested_format(holder_of(Customer)) == requested_format(with_part) == MIXED_SLOTS_FORMAT
-    assert {requested_format(cls) for cls in (Returns, holder_of(Entity), holder_of(Named))} == {CLASS_FORMAT}

@@ -13,10 +13,10 @@ from pydantic import BaseModel, Field, create_model
 
 from raftify_ffi import InvalidArgument, Refused, Replicated, Since, command, query
 from raftify_ffi._replicated.codec.slow_patterns import is_slow
+from raftify_ffi._replicated.codec.type_info import slow_patterns_in
 from raftify_ffi._replicated.codec.type_text import type_of
 from raftify_ffi._replicated.definition.description import MethodDescription, ParameterDescription
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.versions.requested_format import optional_format
 from raftify_ffi.cli._calls import values_of
 from raftify_ffi.cli._exit import InvalidUsage
 from support.replicated.replica import Replica, holder_of
@@ -147,24 +147,25 @@ def test_a_slow_pattern_with_rare_syntax_is_checked_only_up_to_format_8():
 
 
 @pytest.mark.parametrize(
-    ("pattern", "format"),
+    ("pattern", "is_slow"),
     [
-        (r"^(a+)+$", 9),
-        (r"^(a|aa)*$", 9),
-        (r"^(?:a{1,3}){1,40}$", 9),
-        (r"^a*a*a*a*a*a*b", 9),
-        ("^" + "a?" * 30 + "a" * 30, 9),
-        (r"^[a-z0-9_]{3,32}$", 1),
-        (r"^[^@]+@[^@]+\.[^@]+$", 1),
-        (r"^\+?\d{1,3}[- ]?\d{3}[- ]?\d{4}$", 1),
-        (r"^(\d{1,3}\.){3}\d{1,3}$", 1),
-        (r"^(red|green|blue)(ab)+$", 1),
-        (r"^[(+]+[)*]+\(a\+\)+$", 1),
-        (re.compile(r"^(?=.*\d)([a-z\d]+-?)+$"), 1),
+        (r"^(a+)+$", True),
+        (r"^(a|aa)*$", True),
+        (r"^(?:a{1,3}){1,40}$", True),
+        (r"^a*a*a*a*a*a*b", True),
+        ("^" + "a?" * 30 + "a" * 30, True),
+        (r"^[a-z0-9_]{3,32}$", False),
+        (r"^[^@]+@[^@]+\.[^@]+$", False),
+        (r"^\+?\d{1,3}[- ]?\d{3}[- ]?\d{4}$", False),
+        (r"^(\d{1,3}\.){3}\d{1,3}$", False),
+        (r"^(red|green|blue)(ab)+$", False),
+        (r"^[(+]+[)*]+\(a\+\)+$", False),
+        (re.compile(r"^(?=.*\d)([a-z\d]+-?)+$"), False),
     ],
 )
-def test_only_a_class_with_a_slow_pattern_gains_from_format_9(pattern, format):
-    assert optional_format(holder_of(model_with(pattern))) == format
+def test_only_a_pattern_that_may_backtrack_counts_as_slow(pattern, is_slow):
+    argument = signature_of(holder_of(model_with(pattern)).put).kinds["value"]
+    assert bool(slow_patterns_in(argument.info)) is is_slow
 
 
 @pytest.mark.parametrize("seed", range(2))

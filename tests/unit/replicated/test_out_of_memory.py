@@ -15,10 +15,9 @@ from pydantic import BaseModel
 from raftify_ffi import Replicated, Table, command
 from raftify_ffi._apply.faults import DOUBTFUL, FAULT, OUTCOME, Kind, classify
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._replicated.formats import CLASS_FORMAT, PRICED_MODELS_FORMAT
-from raftify_ffi._replicated.versions.requested_format import optional_format
+from raftify_ffi._replicated.formats import PRICED_MODELS_FORMAT
 from support.replicated.large_commands import MIB, call, machine_of, outcomes
-from support.replicated.replica import Replica, holder_of
+from support.replicated.replica import Replica
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mappings only on Linux")
 
@@ -126,11 +125,6 @@ def test_an_older_format_stops_a_node_only_for_a_call_that_it_would_not_have_log
     assert kind_of_failure(replica, call("Files", "put", data=bytes(TOO_MANY_BYTES))) is kind
 
 
-def test_only_a_class_that_takes_many_models_gains_from_that_format() -> None:
-    assert optional_format(Files) == PRICED_MODELS_FORMAT
-    assert optional_format(holder_of(Page)) == optional_format(holder_of(list[Padding])) == 1
-
-
 def test_the_body_of_a_command_rejects_it() -> None:
     assert kind_of_failure(Replica(Files), call("Files", "allocate", length=TOO_MANY_BYTES)) is OUTCOME
 
@@ -173,7 +167,7 @@ class Ledger(Tally):
 
 @pytest.mark.parametrize(("cls", "blames_rows"), [(Tally, False), (Ledger, True)])
 def test_the_fault_of_an_atomic_class_mentions_rows_only_if_it_has_a_table(cls: type[Tally], blames_rows: bool) -> None:
-    replica = Replica(cls, format=CLASS_FORMAT)
+    replica = Replica(cls)
     with little_memory(), pytest.raises(MemoryError) as raised:
         _ballast = bytes(SPARE_BYTES // 2)
         replica.call(cls.allocate, TOO_MANY_BYTES)

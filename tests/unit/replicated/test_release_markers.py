@@ -10,9 +10,9 @@ from raftify_ffi import RaftError, Refused, Replicated
 from raftify_ffi._calls.query_calls import question_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, CLASS_FORMAT, INACTIVE_ROW_FIELD_FORMAT
+from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT
 from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.versions.requested_format import activation_formats, activation_obstacles, requested_format
+from raftify_ffi._replicated.versions.preflight import activation_obstacles
 from raftify_ffi._replicated.versions.results import result_reader
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -290,8 +290,6 @@ async def test_a_migration_carries_over_equal_and_wider_types(
     load: Load, old: str, new: str, value: str, expected: str, upgrade: str
 ) -> None:
     module = load(MIGRATION, migration(old, new, value, upgrade))
-    has_rows = "Table[int, Order" in old + new
-    assert requested_format(module.Shop) == (INACTIVE_ROW_FIELD_FORMAT if has_rows else CARRY_OVER_FORMAT)
     replica = await before_migration(module)
     await replica.upgrade(2)
     for _ in range(2):
@@ -340,12 +338,6 @@ async def test_what_upgrade_converts_in_place_is_not_converted_again(load: Load)
 def test_an_upgrade_that_sets_an_undeclared_field_is_not_proposed(load: Load) -> None:
     shop = load(MIGRATION, migration("dict[int, int]", "dict[int, int]", upgrade="self.extar = 1")).Shop
     assert "sets the undeclared field extar" in activation_obstacles(shop)[2]
-
-
-def test_a_migration_that_sets_every_field_needs_no_new_format(load: Load) -> None:
-    upgrade = "self.value, self.extra, self.alarms = {}, 1, old.alarms"
-    shop = load(MIGRATION, migration("dict[int, int]", "dict[int, str]", upgrade=upgrade)).Shop
-    assert (requested_format(shop), activation_formats(shop)) == (CLASS_FORMAT, {})
 
 
 @pytest.mark.parametrize(

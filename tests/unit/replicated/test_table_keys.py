@@ -14,11 +14,10 @@ from msgspec import Meta
 
 from raftify_ffi import ApplyError, Datastore, Refused, Replicated, Since, Table, command, query
 from raftify_ffi._replicated.datastore.schema import own_schema, type_text
-from raftify_ffi._replicated.formats import CLASS_FORMAT, NEWEST_FORMAT, SHORT_BOUND_FORMAT
+from raftify_ffi._replicated.formats import NEWEST_FORMAT, SHORT_BOUND_FORMAT
 from raftify_ffi._replicated.snapshot.rows import head_of
 from raftify_ffi._replicated.table import byte_table
 from raftify_ffi._replicated.table.keys import key_codec, key_codec_for_text
-from raftify_ffi._replicated.versions.requested_format import optional_format
 from support.replicated.datastores import Pair
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
@@ -330,13 +329,8 @@ def test_a_shorter_tuple_keeps_failing_a_command_in_older_formats(cls: Any) -> N
 
 
 def test_a_shorter_tuple_needs_no_format_where_no_log_has_the_error() -> None:
-    replica = Replica(Orders, format=CLASS_FORMAT)
+    replica = Replica(Orders, format=2)
     assert replica.call(Orders.bill_days_from, "b") == replica.state.total_from("b") == 7
-
-
-def test_only_a_class_whose_bounds_could_have_failed_gains_from_the_format() -> None:
-    assert [optional_format(cls) for cls in (Orders, Shops)] == [SHORT_BOUND_FORMAT] * 2
-    assert [optional_format(class_with(key)) for key in (int, tuple[str, date])] == [1, 1]
 
 
 # ---- releases --------------------------------------------------------------------------------------------------------

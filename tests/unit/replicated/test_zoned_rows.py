@@ -21,7 +21,6 @@ from raftify_ffi import Replicated, Since, Table, command, on_activation
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._replicated.codec import rows, values, zones
 from raftify_ffi._replicated.context import in_format
-from raftify_ffi._replicated.versions.requested_format import activation_formats, optional_format
 from support.replicated.replica import Replica
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -392,11 +391,3 @@ async def test_a_migration_to_a_table_keeps_zones_in_the_format_that_it_requests
 
     at = getattr(replica.state, field)[1].at
     assert (at.tzinfo, at.isoformat()) == (zone, "2027-10-31T02:30:00+01:00")
-    assert activation_formats(new) == {2: 9}
-
-
-def test_only_a_class_with_times_in_a_table_gains_from_format_9():
-    class WithPart(Replicated):
-        parts: dict[str, shelf(time, None)]
-
-    assert [optional_format(cls) for cls in (CarriedOver, WithPart, InDict, shelf(Decimal, None))] == [9, 9, 1, 1]

@@ -190,7 +190,7 @@ class Cluster:
                 node.unreported.resume()
 
     def upgrade(self) -> None:
-        self.format = self.nodes[0].machine.facts.requested_format
+        self.format = self.nodes[0].machine.format
 
     def replace_state(self, *, is_repair: bool) -> None:
         """Installs a state that differs from the one that clients have read, as if that had been a diverged replica.

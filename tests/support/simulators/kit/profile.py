@@ -4,8 +4,7 @@ import random
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from raftify_ffi._replicated.versions.requested_format import requested_format
-from raftify_ffi.kit import SharedState
+from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 from .limits import draw_limits
 
@@ -57,7 +56,7 @@ class Profile:
             kinds = rng.choice(TYPICAL_FAULTS)
         low, high = rng.choice([(0, 0.001), (0, 0.001), (0.001, 0.02), (0, 0.15), (0.14, 0.16)])
         duration, interval = rng.choice([8, 12, 20]), rng.choice([0.7, 1.5, 4])
-        first_format = rng.choice([1, 2, *[requested_format(SharedState)] * 3])
+        first_format = rng.choice([1, 2, *[NEWEST_FORMAT] * 3])
         faults, at = [], 0.0
         while kinds and (at := round(at + rng.expovariate(1 / interval), 3)) < duration:
             seconds = round(rng.choice([0.3, 2, 7]) * rng.random(), 3)
