@@ -11,7 +11,7 @@ from typing import Final
 
 from ..._model.config import DOWNTIME_PREFIX
 from ..._util.escape import escape
-from .hashing.code_hashes import DEFAULT_PREFIX, Body, hook_name, short_hash, shown_name
+from .hashing.code_hashes import DEFAULT_PREFIX, GROUP_PREFIX, Body, hook_name, short_hash, shown_name
 from .release import Release
 from .source_digests import SourceChange, listed_edits
 
@@ -281,14 +281,13 @@ class Pair:
 
     def _classify(self, name: str, mine: Body, theirs: Body, active: int, may_be_older: bool) -> Verdict:
         code, other = self.mine.code, self.other.code
-        if not mine.differs(theirs, active, is_same_python=code.python == other.python):
+        if not mine.differs(theirs, active, compares_bytecode=code.compares_bytecode_with(other)):
             return Verdict.UNKNOWN if mine.is_unknown else Verdict.SAME
-        if self._is_unedited(name, mine):
+        if self._is_unedited(name):
             is_explained = mine.has_bytecode_hash or self._source_change in _CHANGES_OF_QUERIES
             return Verdict.SAME if is_explained else Verdict.UNEDITED
 
-        # Releases up to 0.5.0 do not tell markers from uses.
-        their_marker = max(theirs.changed, default=0) if other.release else theirs.uses
+        their_marker = max(theirs.changed, default=0)
         is_rollback = their_marker > (active if may_be_older else code.newest)
         is_marked = is_rollback or max(mine.activation, mine.since, *mine.changed) > active
 
@@ -300,7 +299,7 @@ class Pair:
             return Verdict.UNINSPECTED
         return Verdict.ADAPTED if is_for_new_version else Verdict.UNMARKED
 
-    def _is_unedited(self, name: str, body: Body) -> bool:
+    def _is_unedited(self, name: str) -> bool:
         """Returns whether the source, or a node that has run both releases, shows that no edit has changed this hash."""
         if self.needs_downtime:
             return False
@@ -309,8 +308,7 @@ class Pair:
 
         for step, before in ((self.mine.step, self.other), (self.other.step, self.mine)):
             if step is not None and step.previous_source == before.source.id:
-                may_be_a_group = not body.by_version  # as in a long announcement
-                return not step.changed if may_be_a_group else name not in step.changed
+                return not step.changed if name.startswith(GROUP_PREFIX) else name not in step.changed
         return False
 
     def activation(self, version: int) -> dict[str, Verdict]:
@@ -320,7 +318,7 @@ class Pair:
         for name in self.mine.code.activation_changes(self.other.code, version):
             # The hash of a default is no guess: it is of the value that the activation stores.
             is_certain = name.startswith(DEFAULT_PREFIX) or name not in shared
-            if is_certain or not self._is_unedited(name, self.mine.code.bodies(version)[name]):
+            if is_certain or not self._is_unedited(name):
                 names.append(name)
         return dict.fromkeys(names, self.verdict_without_marker)
 
@@ -421,7 +419,7 @@ class Pair:
 
         verdicts = self.commands(active, may_be_older=True)
         for name, body in self.other.code.bodies(active).items():
-            # A long announcement has only the coarser hashes, which a new field alone can change.
+            # A long announcement has only the hashes of bytecode, which a new field alone can change.
             if verdicts.get(name) is Verdict.ADAPTED and not body.by_version:
                 verdicts[name] = Verdict.UNKNOWN
         for missed in range(version + 1, active + 1):

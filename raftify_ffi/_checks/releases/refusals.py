@@ -133,7 +133,7 @@ def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -
             continue
         for one in field.own.additions:
             name = f"{DEFAULT_PREFIX}{table}.{one.name}"
-            if one.version <= interface.version and before.get(name, now[name]).source != now[name].source:
+            if one.version <= interface.version and before.get(name, now[name]).value != now[name].value:
                 raise WrongDirectory(
                     f"{name} has changed, and so would the rows that are older than this field; first run the "
                     "previous default on this release of raftify_ffi, and take a snapshot. To change those rows, set "

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from typing import Final
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Schema, schema_of
@@ -16,7 +16,7 @@ from .switches import Switch
 #: The engine's limit on an announcement, which is enough for about 250 commands.
 MAX_ANNOUNCED_BYTES: Final = 16 << 10
 #: The room that a fingerprint leaves for the ids of the release and of its source.
-_MIN_DETAILS_BYTES: Final = 160
+_MIN_DETAILS_BYTES: Final = 200
 _MAX_ANNOUNCED_CODE_BYTES: Final = MAX_ANNOUNCED_BYTES - _MIN_DETAILS_BYTES
 #: Every chunk of an archive repeats the announcement.
 _MAX_ANNOUNCED_SOURCE_BYTES: Final = 4 << 10
@@ -37,7 +37,7 @@ class Release(msgspec.Struct):
     code: Fingerprint
     #: By version. Empty if only the fingerprint is known.
     schemas: dict[int, Schema] = {}
-    #: Unknown in the records and announcements of raftify_ffi up to 0.6.0.
+    #: Also unknown in older records and archives.
     source: SourceDigests = SourceDigests()
     #: Covers the fingerprint and the source, and is the same at every start.
     id: str = ""
@@ -55,12 +55,12 @@ class Release(msgspec.Struct):
         if previous is None or not previous.source.id:
             return self
 
-        is_same_python = self.code.python == previous.code.python
+        compares_bytecode = self.code.compares_bytecode_with(previous.code)
         changed = set()
         for version in self.schemas:
             before = previous.code.bodies(version)
             for name, body in self.code.bodies(version).items():
-                if name in before and body.differs(before[name], version, is_same_python=is_same_python):
+                if name in before and body.differs(before[name], version, compares_bytecode=compares_bytecode):
                     changed.add(name)
         return replace(self, step=Step(previous.source.id, tuple(sorted(changed))))
 
@@ -91,7 +91,7 @@ def _stable_code(code: Fingerprint, source: SourceDigests, unstable: Collection[
             if body.has_bytecode_hash or name in unstable:
                 methods.add(shown_name(name).rpartition(".")[2])
             else:
-                texts.append(repr((name, body.by_version or body.source)))
+                texts.append(repr((name, body.by_version or body.value)))
 
     for module in source.modules.values():
         statements = module.statements or {}
@@ -128,7 +128,7 @@ class _Details(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Announced(Fingerprint, frozen=True):
-    """Releases up to 0.6.0 read this as a fingerprint."""
+    """Older archives have only the fingerprint."""
 
     details: _Details = _Details()
 
@@ -147,8 +147,7 @@ class Announcement(msgspec.Struct):
         return text
 
     def _shortened(self, accept_code: str) -> str:
-        whole_code = replace(self.release.code, accepted=accept_code)
-        code = whole_code.within(_MAX_ANNOUNCED_CODE_BYTES)
+        code = replace(self.release.code, accepted=accept_code).within(_MAX_ANNOUNCED_CODE_BYTES)
 
         room = _MAX_ANNOUNCED_CODE_BYTES - code.announced_bytes
         step = self.release.step
@@ -159,19 +158,8 @@ class Announcement(msgspec.Struct):
             step = None
 
         source = self.release.source.within(min(room, _MAX_ANNOUNCED_SOURCE_BYTES))
-
-        # The forms for older Pythons get only the room that is left, so that they displace nothing.
-        if len(self._encode(code, source, step)) > MAX_ANNOUNCED_BYTES:
-            source = replace(source, before_python_3_15=None)
-
-        is_code_short = whole_code.announced_bytes <= _MAX_ANNOUNCED_CODE_BYTES
-        if is_code_short and len(self._encode(whole_code, source, step)) <= MAX_ANNOUNCED_BYTES:
-            code = whole_code
-        return self._encode(code, source, step).decode()
-
-    def _encode(self, code: Fingerprint, source: SourceDigests, step: Step | None) -> bytes:
         details = _Details(self.release.id, self.start, source, self.release.stable_code, step, self.switches)
-        return msgspec.json.encode([*code.to_array(), details])
+        return msgspec.json.encode(_Announced(*astuple(code), details)).decode()
 
     @classmethod
     def decode(cls, text: str) -> Announcement | None:

@@ -69,8 +69,7 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
     #: False if a short form omits some.
     has_all_modules: bool = False
     unknown_reason: str = ""
-    #: The first three fields as older Pythons compute them, if they differ. All other fields must stay as releases up to
-    #: 0.8.0 compute them on Python 3.15, because nodes store and compare the ids.
+    #: The first three fields as older Pythons compute them, if they differ.
     before_python_3_15: SourceDigests | None = None
 
     def change_from(self, old: SourceDigests) -> SourceChange:
@@ -129,19 +128,17 @@ class SourceDigests(msgspec.Struct, frozen=True, omit_defaults=True):
                 yield f"the module `{name}` was removed"
 
     def within(self, max_bytes: int) -> SourceDigests:
-        """Returns a short form whose JSON has at most this length, but at least the id.
+        """Returns a short form whose JSON has at most this length, but at least the ids.
 
-        The room goes first to the queries, then to the modules, and then to their statements. `before_python_3_15` does
-        not count, so that the rest has as much room as in release 0.8.0.
+        The room goes first to the queries, then to the modules, and then to their statements.
         """
-        return replace(self._within(max_bytes), before_python_3_15=self.before_python_3_15)
-
-    def _within(self, max_bytes: int) -> SourceDigests:
-        short = replace(self, modules={}, unknown_reason="", before_python_3_15=None)
+        short = replace(self, modules={}, unknown_reason="")
         room = max_bytes - _size(short) - len(',"modules":{}')
         if room < 0:
-            short = SourceDigests(self.id, self.without_queries, self.queries)
-            return short if _size(short) <= max_bytes else SourceDigests(self.id)
+            older = None if self.before_python_3_15 is None else SourceDigests(self.before_python_3_15.id)
+            ids = SourceDigests(self.id, before_python_3_15=older)
+            short = replace(ids, without_queries=self.without_queries, queries=self.queries)
+            return short if _size(short) <= max_bytes else ids
 
         modules: dict[str, ModuleDigests] = {}
         for name, module in self.modules.items():

@@ -28,7 +28,7 @@ _MAIN_MODULES: Final = ("__main__", "__mp_main__")
 #: Pairs of a module's name and its file.
 _Files = tuple[tuple[str, str], ...]
 
-#: Guards the caches. Some versions of Python also cannot parse in two threads concurrently.
+#: Guards the caches.
 _LOCK: Final = threading.Lock()
 _BY_CLASS: Final[WeakKeyDictionary[type[Any], dict[_Files, SourceDigests]]] = WeakKeyDictionary()
 _BY_FILE: Final[dict[str, ModuleDigests]] = {}

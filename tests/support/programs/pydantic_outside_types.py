@@ -104,8 +104,7 @@ def show(replica: Replica, method: Any, *arguments: Any) -> None:
 
 async def main() -> None:
     code = fingerprint_of(versions_of(Hall))
-    announced = msgspec.json.encode(code.to_array())
-    print(hash_of(versions_of(Hall)[1]).hex(), announced.decode())
+    print(hash_of(versions_of(Hall)[1]).hex(), code.id)
     for format in (1, 2, 7):
         replica = Replica(Hall, format=format)
         show(replica, Hall.book, Seat(row=1), -1)

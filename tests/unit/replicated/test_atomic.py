@@ -376,7 +376,7 @@ def test_only_an_atomic_version_has_another_hash(load: Load) -> None:
     assert hash_of(marked[2]) == hash_of(unmarked[2])
     assert fingerprint_of(marked).shared_commands(fingerprint_of(plain), 1)
     for mine, theirs in fingerprint_of(marked).shared_commands(fingerprint_of(plain), 1).values():
-        assert not mine.differs(theirs, 1, is_same_python=True)
+        assert not mine.differs(theirs, 1, compares_bytecode=True)
 
 
 @pytest.mark.parametrize(

@@ -131,5 +131,5 @@ def test_making_a_subclass_atomic_changes_no_code(load: Load, code: str) -> None
     commands = new.shared_commands(old, 1)
     assert {"Branch.run", "Branch.pass_time"} <= commands.keys()
     for mine, theirs in commands.values():
-        assert (mine.source, mine.bytecode) == (theirs.source, theirs.bytecode)
-        assert not mine.differs(theirs, 1, is_same_python=True)
+        assert mine.bytecode == theirs.bytecode
+        assert not mine.differs(theirs, 1, compares_bytecode=True)

@@ -1,6 +1,5 @@
 """A changed command body does not rewrite history, or the node reports it."""
 
-import bisect
 import sys
 import types
 from collections.abc import Callable
@@ -85,9 +84,10 @@ def test_only_changes_that_a_command_reaches_count(fingerprint: Callable[[str], 
 
 
 @pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
-def test_the_hash_is_the_same_on_every_python_version(fingerprint: Callable[[str], Fingerprint]) -> None:
-    ((_, _, bodies),) = fingerprint(SOURCE).classes
-    assert bodies["Shop.buy"].source == "4be1ca09c01a"
+def test_the_hashes_are_those_of_release_0_9_0(fingerprint: Callable[[str], Fingerprint]) -> None:
+    code = fingerprint(SOURCE)
+    assert code.id == "925a913bc86a"
+    assert code.bodies(1)["Shop.buy"] == Body(bytecode="50fb5a3abb66", by_version=((0, "291a1d8cc980"),))
 
 
 WITH_IMPORT = SOURCE.replace("        total =", "        import math\n        total =")
@@ -99,50 +99,20 @@ ON_PYTHON_3_15 = Body("7e491b92aec2", "", by_version=((0, "53d5f36279a4"),))
 @pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
 def test_a_command_with_an_import_agrees_across_python_3_15(fingerprint: Callable[[str], Fingerprint]) -> None:
     mine, changed = fingerprint(WITH_IMPORT), fingerprint(WITH_IMPORT.replace("import math", "import cmath"))
-    own = ON_PYTHON_3_15 if sys.version_info >= (3, 15) else ON_PYTHON_3_14
-    body = mine.classes[0][2]["Shop.buy"]
-    assert (body.source, body.by_version) == (own.source, own.by_version)
+    assert mine.bodies(1)["Shop.buy"].by_version == ON_PYTHON_3_15.by_version
 
-    on_3_15_now = msgspec.structs.replace(ON_PYTHON_3_15, before_python_3_15=ON_PYTHON_3_14)
-    for theirs in (own, ON_PYTHON_3_14, on_3_15_now):
+    with_both_forms = ON_PYTHON_3_15.with_older_python(ON_PYTHON_3_14)
+    for theirs in (ON_PYTHON_3_14, ON_PYTHON_3_15, with_both_forms):
         stored = msgspec.json.encode(Fingerprint("another Python", [(1, 1, {"Shop.buy": theirs})]))
         other = msgspec.json.decode(stored, type=Fingerprint)
         assert unmarked(mine, other) == unmarked(other, mine) == []
         assert unmarked(changed, other) == unmarked(other, changed) == ["Shop.buy"]
 
 
-QUIRKS = """
-import enum
-from raftify_ffi import Replicated, command
-class Order(str, enum.Enum):
-    title = "title"
-    date = "date"
-class Bag(dict): ...
-Counts = Bag[str, int]
-class Shop(Replicated):
-    order: Order
-    @command
-    def rename(self, text: str) -> str:
-        return text.title() if self.order is Order.date else str(Counts())
-"""
-#: The hashes that release 0.2.0 computes on Python 3.10.13, 3.11.2, 3.11.7, and 3.12 to 3.14.
-HASHES_IN_0_2_0 = ("19dc7e7fd494", "6476e5b332c6", "6476e5b332c6", "670fa6f86096")
-
-
-@pytest.mark.parametrize("fingerprint", ["source"], indirect=True)
-def test_code_that_each_python_shows_differently_agrees_with_all_of_them(
-    fingerprint: Callable[[str], Fingerprint],
-) -> None:
-    mine, changed = fingerprint(QUIRKS), fingerprint(QUIRKS.replace("text.title()", "text.upper()"))
-    body = mine.classes[0][2]["Shop.rename"]
-    assert body.variants == HASHES_IN_0_2_0
-    assert body.source == HASHES_IN_0_2_0[bisect.bisect([(3, 11), (3, 11, 3), (3, 12)], sys.version_info[:3])]
-    for source in HASHES_IN_0_2_0:
-        for variants in ((), body.variants):
-            other = Fingerprint("another Python", [(1, 1, {"Shop.rename": Body(source, "", 0, variants)})])
-            assert unmarked(mine, other) == unmarked(other, mine) == unmarked(mine.within(0), other.within(0)) == []
-            assert unmarked(changed, other) == unmarked(other, changed) == ["Shop.rename"]
-    assert unmarked(fingerprint(QUIRKS.replace('= "title"', '= "name"')), mine) == ["Shop.rename"]
+@pytest.mark.parametrize("python", ["cpython-310", "cpython-315"])
+def test_a_record_of_release_0_2_0_refuses_no_command(fingerprint: Callable[[str], Fingerprint], python: str) -> None:
+    stored = f'["{python}", [[1, 1, {{"Shop.buy": ["4be1ca09c01a", "of that process", 0]}}]]]'
+    assert unmarked(fingerprint(SOURCE), msgspec.json.decode(stored, type=Fingerprint)) == []
 
 
 @pytest.mark.parametrize("use", ["fees.fee()", "fees.FEE", "FEE", "self.fee()", "partial_fee()"])
@@ -177,8 +147,8 @@ def test_the_kit_has_no_fingerprint() -> None:
 
 def test_a_change_beyond_the_size_limit_of_the_handshake_is_still_noticed() -> None:
     def announced(last: str) -> Fingerprint:
-        bodies = {f"Bank.command_{number:03}": Body("a" * 12, "b" * 12) for number in range(999)}
-        return Fingerprint("python", [(1, 1, bodies | {"Bank.last": Body(last, last)})]).within(16 << 10)
+        bodies = {f"Bank.command_{number:03}": Body(bytecode="b" * 12) for number in range(999)}
+        return Fingerprint("python", [(1, 1, bodies | {"Bank.last": Body(bytecode=last)})], last).within(16 << 10)
 
     assert len(msgspec.json.encode(announced("old"))) <= 16 << 10
     assert not unmarked(announced("old"), announced("old"))

@@ -155,7 +155,9 @@ def test_neither_a_new_python_nor_a_new_library_release_is_a_change(load: Load) 
     }
     old = Fingerprint("another Python", [(1, 1, {name: Body(text, "") for name, text in recorded_by_0_5_0.items()})])
     assert not compare(Release(old), new, 1).of_code
-    assert compare(Release(old), release(load(PROGRAM, {"clear()": "pop()"})), 1).of_code
+
+    with_default = Fingerprint("another Python", [(1, 1, {"the default of trials.ends": Body("another value")})])
+    assert compare(Release(with_default), new, 1).of_code
 
 
 BELL = """
@@ -167,11 +169,11 @@ class Bell(Timed, version=2):
 """
 
 
-def test_a_marked_on_alarm_has_the_hashes_of_release_0_5_0(load: Load) -> None:
+def test_a_marked_on_alarm_has_the_hashes_of_release_0_9_0(load: Load) -> None:
     versions = versions_of(load(BELL).Bell)
     assert hash_of(versions[2])[:8].hex() == "9e629aaaf9d60fbc"
-    sources = {name: body.source for name, body in fingerprint_of(versions).bodies(2).items()}
-    assert sources == {"Bell.on_alarm": "bb2e90566801", "Bell.pass_time": "015be4c905b6"}
+    code = fingerprint_of(versions)
+    assert (code.id, code.bodies(2)["Bell.pass_time"].bytecode) == ("1a93c14bb320", "d79d7b2a100e")
 
 
 def test_a_migration_is_removed_together_with_the_older_markers(load: Load) -> None:

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -19,7 +18,7 @@ from raftify_ffi._checks.releases.policy import Action, Likeness, Occasion, Pair
 from raftify_ffi._checks.releases.record import Record, read_record
 from raftify_ffi._checks.releases.refusals import check_directory, conflict_with_member
 from raftify_ffi._checks.releases.release import MAX_ANNOUNCED_BYTES, Announcement, Release, Start, release_of
-from raftify_ffi._checks.releases.source_digests import ModuleDigests, SourceDigests
+from raftify_ffi._checks.releases.source_digests import SourceChange, SourceDigests
 from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._checks.releases.switches import Switch
 from raftify_ffi._replicated.codec import annotations as type_analysis
@@ -104,7 +103,7 @@ def test_generated_pairs_have_the_hashes_and_verdicts_of_0_6_0(load: Load) -> No
     recorded = json.loads((Path(__file__).parents[2] / "data" / "verdicts.json").read_text())
     releases = [release(load(text)) for text in programs()]
     for new, (*hashes, row) in zip(releases, recorded["releases"], strict=True):
-        assert [new.code.id, new.code.bodies(1)["Till.sell"].source, pair_of(new, releases[0]).hash] == hashes
+        assert [new.code.id, pair_of(new, releases[0]).hash] == hashes
 
         for old, number in zip(releases, row, strict=True):
             policies = [Policy(new, True), Policy(new, False), Policy(new, True, pair_of(new, old).hash)]
@@ -240,7 +239,7 @@ def test_an_edit_under_a_generated_wrapper_can_be_accepted(load: Load, tmp_path:
 def test_an_uninspectable_command_hides_no_edit(load: Load) -> None:
     module = load(PROGRAM, UNINSPECTABLE)
     failures: dict[str, Exception] = {}
-    fingerprint_of(versions_of(module.Till), failures)
+    assert fingerprint_of(versions_of(module.Till), failures).id == "2658f6076f03"  # as in release 0.9.0
     assert list(failures) == ["Till.charge"]
 
     for edit, charge, sell in (
@@ -259,51 +258,35 @@ def test_only_its_own_hash_excuses_a_differing_replay(load: Load) -> None:
     assert pair_of(new, old, pair.state_hash).decide(Occasion.DIFFERING_REPLAY) is Action.NOTICE
 
 
-@pytest.mark.parametrize("count", [1, *range(262, 272), 1000])
-def test_an_announcement_fits_and_older_releases_read_it(load: Load, count: int) -> None:
+def with_commands(count: int, source: SourceDigests) -> Release:
+    older = Body(bytecode="b" * 12, by_version=((0, "a" * 12),))
+    body = replace(older, by_version=((0, "d" * 12),), before_python_3_15=older)
+    bodies = {f"Till.c_{number:03}": body for number in range(count)}
+    return Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source, stable_code="e" * 12)
+
+
+@pytest.mark.parametrize("count", [1, *range(128, 136), *range(300, 310), 1000])
+def test_an_announcement_fits_and_identifies_its_source_on_every_python(load: Load, count: int) -> None:
     source = release(load(PROGRAM + "".join(f"LIMIT_{number} = 1\n" for number in range(count)))).source
-    bodies = {f"Till.c_{number:03}": Body("a" * 12, "b" * 12) for number in range(count)}
-    one = Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12), {}, source, stable_code="e" * 12)
+    one = with_commands(count, source)
 
     switches = [Switch(10**12 + number, "f" * 12) for number in range(4)]
     text = Announcement(one, Start.EMPTY_AGAIN, switches).encode("downtime-" + "d" * 12)
     assert len(text.encode()) <= MAX_ANNOUNCED_BYTES
-    assert msgspec.json.decode(text, type=Fingerprint).id == one.code.id
-    assert (announced(one).id, announced(one).source.id) == (one.id, source.id)
+    assert (announced(one).id, announced(one).code.id, announced(one).source.id) == (one.id, one.code.id, source.id)
+    assert announced(one).source.change_from(source.on_older_python()) is SourceChange.SAME
 
 
-@pytest.mark.parametrize(("count", "kept"), [(269, 269), (270, 236)])
-@pytest.mark.parametrize("older", [None, Body("d" * 12, "e" * 12)])
-def test_an_announcement_names_as_many_commands_as_in_release_0_8_0(count: int, kept: int, older: Body | None) -> None:
-    body = Body("a" * 12, "b" * 12)
-    names = [f"Till.c_{number:03}" for number in range(count)]
-    bodies = dict.fromkeys(names, body.with_older_python(older))
+def test_a_long_announcement_tells_a_renamed_variable_from_an_edit(load: Load) -> None:
+    command = "    @command\n    def add_{0}(self) -> None:\n        fee_{0} = 1\n        self.total += fee_{0}\n"
+    program = "class Till(Replicated):\n    total: int = 0\n" + "".join(map(command.format, range(260)))
+    old = release(load(program))
+    new = release(load(program, {"fee_200": "tip", "fee_201 = 1": "fee_201 = 2"})).after(old)
+    assert not announced(new).code.bodies(1)["Till.add_0"].by_version
 
-    received = announced(Release(Fingerprint("python", [(1, 1, bodies)], "c" * 12))).code.bodies(1)
-    assert {name: one for name, one in received.items() if name in names} == dict.fromkeys(names[:kept], body)
-
-
-@pytest.mark.parametrize("count", [1, *range(140, 280, 4)])
-def test_the_forms_for_older_pythons_displace_nothing_from_an_announcement(count: int) -> None:
-    modules = {f"module_{number}": ModuleDigests("f" * 12) for number in range(100)}
-    source = SourceDigests("1" * 12, "2" * 12, ("3" * 8,) * 100, modules=modules)
-    older_source = SourceDigests("4" * 12, "5" * 12, ("6" * 8,) * 100)
-
-    def received(body: Body, source: SourceDigests) -> Release:
-        code = Fingerprint("python", [(1, 1, {f"Till.c_{number:03}": body for number in range(count)})], "c" * 12)
-        one = Release(code, {}, source)
-        assert len(Announcement(one).encode("")) <= MAX_ANNOUNCED_BYTES
-        return announced(one)
-
-    body = Body("a" * 12, "b" * 12)
-    plain = received(body, source)
-    both = received(body.with_older_python(Body("d" * 12, "e" * 12)), replace(source, before_python_3_15=older_source))
-
-    assert replace(both.source, before_python_3_15=None) == plain.source
-    assert both.code.within(MAX_ANNOUNCED_BYTES) == plain.code
-    if count == 1:
-        assert both.source.before_python_3_15 == older_source
-        assert both.code.bodies(1)["Till.c_000"].before_python_3_15 is not None
+    for mine in (old, announced(old)):
+        verdicts = pair_of(mine, announced(new)).commands(1, may_be_older=False)
+        assert [name for name, verdict in verdicts.items() if verdict is Verdict.UNMARKED] == ["Till.add_201"]
 
 
 def test_entries_that_a_refused_node_has_stored_never_count_as_its_own(load: Load, tmp_path: Path) -> None:

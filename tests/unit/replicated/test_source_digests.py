@@ -196,15 +196,15 @@ async def run(a, /, *b, c=None, **d):
         case [None, *_] | {{"k": False}}: return {{**d, 1: lambda: b[1:]}}
 """
     module = digest_module(source.encode())
-    assert module.digest == ("00e4e4582e2a" if sys.version_info >= (3, 15) else "a862f74ba926")
-    assert (module.before_python_3_15 or module).digest == "a862f74ba926"
+    assert module.digest == "00e4e4582e2a"
+    assert module.before_python_3_15.digest == "a862f74ba926"
 
 
 @pytest.mark.parametrize("decorator", ["@query", "@query()", "@read"])
 def test_an_added_query_shows_in_a_short_form(old: SourceDigests, tmp_path: Path, decorator: str) -> None:
     new = digests(write(tmp_path / "new", {"#method": QUERY.replace("@query", decorator)}))
-    assert new.change_from(old.within(120)) is SourceChange.QUERIES_ADDED
-    assert old.change_from(new.within(120)) is SourceChange.QUERIES_REMOVED
+    assert new.change_from(old.within(160)) is SourceChange.QUERIES_ADDED
+    assert old.change_from(new.within(160)) is SourceChange.QUERIES_REMOVED
 
 
 @pytest.mark.parametrize("edits", [{"19": "21"}, {"return self.total": "return 0"}, {"def get": "def show"}])
@@ -245,9 +245,9 @@ def test_a_module_that_only_the_analysis_reaches_is_covered(tmp_path: Path, then
 def test_a_short_form_fits_and_names_no_wrong_edit(old: SourceDigests, tmp_path: Path) -> None:
     new = digests(write(tmp_path / "new", {"19": "21"}))
     edits = set()
-    for limit in range(30, 2000, 7):
+    for limit in range(70, 2000, 7):
         short = old.within(limit)
-        assert len(msgspec.json.encode(msgspec.structs.replace(short, before_python_3_15=None))) <= limit
+        assert len(msgspec.json.encode(short)) <= limit
         assert short.change_from(old) is SourceChange.SAME
         edits.update(new.edits_from(short), short.edits_from(new))
     assert edits == {"the source was edited", "the module `outlet.rules` was edited", "`outlet.rules.FEE` was edited"}
@@ -327,15 +327,12 @@ def test_a_module_without_source_is_unknown(tmp_path: Path) -> None:
 #: What release 0.8.0 computes for `FILES`.
 ON_PYTHON_3_14 = SourceDigests("2fe49225bded", "53e551a97650", ("a1976204", "b1ae8298", "b3fcf962"))
 ON_PYTHON_3_15 = SourceDigests("d35d435699c2", "5e03a88c12bf", ("51807e33", "9e32fd9f", "a1976204"))
-from_python_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="older Pythons have no lazy imports")
 
 
 def test_the_ids_are_those_of_release_0_8_0_on_the_same_python(old: SourceDigests) -> None:
-    stored = ON_PYTHON_3_15 if sys.version_info >= (3, 15) else ON_PYTHON_3_14
-    assert SourceDigests(old.id, old.without_queries, old.queries) == stored
+    assert SourceDigests(old.id, old.without_queries, old.queries) == ON_PYTHON_3_15
 
 
-@from_python_3_15
 @pytest.mark.parametrize("stored", [ON_PYTHON_3_14, ON_PYTHON_3_15])
 def test_digests_from_either_python_show_only_real_edits(
     stored: SourceDigests, old: SourceDigests, tmp_path: Path
@@ -349,7 +346,6 @@ def test_digests_from_either_python_show_only_real_edits(
     assert edited.change_from(stored) is stored.change_from(edited) is SourceChange.EDITED
 
 
-@from_python_3_15
 def test_an_edit_that_comes_with_python_3_15_is_named_without_the_imports(old: SourceDigests, tmp_path: Path) -> None:
     stored = old.on_older_python()
     edited = digests(write(tmp_path / "edited", {"19": "21"}))
@@ -357,7 +353,6 @@ def test_an_edit_that_comes_with_python_3_15_is_named_without_the_imports(old: S
     assert edited.edits_from(stored) == stored.edits_from(edited) == ["`outlet.rules.FEE` was edited"]
 
 
-@from_python_3_15
 def test_making_an_import_lazy_is_an_edit(old: SourceDigests, tmp_path: Path) -> None:
     edited = digests(write(tmp_path / "edited", {"import msgspec": "lazy import msgspec"}))
 

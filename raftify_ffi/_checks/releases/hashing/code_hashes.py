@@ -5,17 +5,16 @@ existing hash is computed must never change: an upgrade of this library would lo
 """
 
 import hashlib
-from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import astuple, replace
-
-from .python_quirks import ALL_QUIRKS
+from msgspec.structs import replace
 
 #: How the name of a default begins, and how that of a migration ends.
 DEFAULT_PREFIX: Final = "the default of "
 UPGRADE: Final = "upgrade()"
+#: How the name of the commands begins that share an entry in a long announcement.
+GROUP_PREFIX: Final = "one of the "
 _HOOK: Final = "on_activation("
 #: Marks a hash in `Body.by_version` that is of bytecode.
 BYTECODE_PREFIX: Final = "~"
@@ -26,23 +25,23 @@ UNKNOWN_HASH: Final = "?"
 class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The hashes of one command."""
 
-    #: Empty if some of the source is unavailable.
-    source: str
-    bytecode: str
+    #: Of a default's value. For a command it is empty, and what older records have there is ignored.
+    value: str = ""
+    #: Compared only if `by_version` cannot be: in a long announcement, or if only one release has its source.
+    bytecode: str = ""
     #: The newest class version whose additions the command uses, or that it declares with `changed=`.
     uses: int = 0
-    #: The value of `source` for each of `ALL_QUIRKS`. Empty if they are all the same, and in release 0.2.0.
-    variants: tuple[str, ...] = ()
-    #: The versions that `changed=` names. Releases up to 0.5.0 lack this and the following fields.
+    #: Keeps its place in the array, which older records have filled.
+    unused: tuple[str, ...] = ()
+    #: The versions that `changed=` names.
     changed: tuple[int, ...] = ()
-    #: More precise hashes, which replace those above. Each applies from a class version on, and the newest comes first.
+    #: Each hash applies from a class version on, and the newest comes first.
     by_version: tuple[tuple[int, str], ...] = ()
     #: If this is not a command: the version whose activation runs it, or stores it as a default.
     activation: int = 0
     #: The version that added the command, or its part.
     since: int = 0
-    #: The hashes that older Pythons compute, if they differ because the command reaches an import statement. The other
-    #: fields must stay as releases up to 0.8.0 compute them on Python 3.15.
+    #: The hashes that older Pythons compute, if they differ because the command reaches an import statement.
     before_python_3_15: Body | None = None
 
     @property
@@ -54,31 +53,23 @@ class Body(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     def has_bytecode_hash(self) -> bool:
         return any(text.startswith(BYTECODE_PREFIX) for _, text in self.by_version)
 
-    def differs(self, other: Body, version: int, *, is_same_python: bool) -> bool:
+    def differs(self, other: Body, version: int, *, compares_bytecode: bool) -> bool:
+        if not self._differs(other, version, compares_bytecode):
+            return False
         mine, theirs = self.before_python_3_15 or self, other.before_python_3_15 or other
-        return self._differs(other, version, is_same_python) and mine._differs(theirs, version, is_same_python)
+        return mine._differs(theirs, version, compares_bytecode)
 
-    def _differs(self, other: Body, version: int, is_same_python: bool) -> bool:
+    def _differs(self, other: Body, version: int, compares_bytecode: bool) -> bool:
         mine, theirs = (next((text for since, text in one.by_version if since <= version), "") for one in (self, other))
         of_bytecode = [text.startswith(BYTECODE_PREFIX) for text in (mine, theirs)]
-        if mine and theirs and (not any(of_bytecode) or (all(of_bytecode) and is_same_python)):
+        if mine and theirs and (not any(of_bytecode) or (all(of_bytecode) and compares_bytecode)):
             return mine != theirs
-        if self.source and other.source:
-            return not self.has_same_source(other)
-        return is_same_python and self.bytecode != other.bytecode
+        if self.value and other.value:
+            return self.value != other.value
+        return compares_bytecode and self.bytecode != other.bytecode
 
     def with_older_python(self, older: Body | None) -> Body:
         return replace(self, before_python_3_15=None if older == self else older)
-
-    def to_array(self) -> tuple[Any, ...]:
-        """Omits the last field if it is None. msgspec would write `null`."""
-        fields = astuple(self)
-        return fields[:-1] if self.before_python_3_15 is None else fields
-
-    def has_same_source(self, other: Body) -> bool:
-        if self.variants and other.variants:
-            return self.variants == other.variants
-        return self.source in (other.source, *other.variants) or other.source in self.variants
 
 
 class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
@@ -87,7 +78,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     python: str
     #: The oldest and newest version of each class, with its commands.
     classes: list[tuple[int, int, dict[str, Body]]]
-    #: A hash of all that, which survives `within`. Empty in releases up to 0.5.0.
+    #: A hash of all that, which survives `within`. Empty in the oldest records, which also lack `Body.by_version`.
     release: str = ""
     #: The member's `accept_code`, in the fingerprint that it announces.
     accepted: str = ""
@@ -97,7 +88,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         """Identifies the release. With source, it is the same on every Python, unless a command has an import."""
         return self.release or short_hash(
             [
-                repr((oldest, newest, name, one.changed, one.by_version or one.variants or one.source or one.bytecode))
+                repr((oldest, newest, name, one.changed, one.by_version or one.value or one.bytecode))
                 for oldest, newest, bodies in self.classes
                 for name, one in sorted(bodies.items())
             ]
@@ -111,6 +102,10 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         """Returns the value of `accept_code` that allows going from either release to the other."""
         return short_hash(sorted((self.id, other.id)))
 
+    def compares_bytecode_with(self, other: Fingerprint) -> bool:
+        """The oldest records have no source digests, which would tell an edit from a value of the environment."""
+        return self.python == other.python and bool(self.release and other.release)
+
     def bodies(self, version: int) -> dict[str, Body]:
         return next((bodies for oldest, newest, bodies in self.classes if oldest <= version <= newest), {})
 
@@ -119,7 +114,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         return {
             name: (mine[name], theirs[name])
             for name in sorted(mine.keys() & theirs.keys())
-            if mine[name].differs(theirs[name], version, is_same_python=self.python == other.python)
+            if mine[name].differs(theirs[name], version, compares_bytecode=self.compares_bytecode_with(other))
         }
 
     def has_bytecode_hashes(self) -> bool:
@@ -130,7 +125,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         oldest = self.classes[0][0] if self.classes else 0
         mine = self.bodies(max(version, oldest))
         theirs = other.bodies(version)
-        # The hashes of releases up to 0.5.0 omit the defaults of added fields, so there these count like commands.
+        # The oldest records do not say which version has added a default, so there it counts like a command.
         return {
             name: (mine[name], theirs[name])
             for name in sorted(mine.keys() & theirs.keys())
@@ -157,26 +152,19 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         is_new = bool(old.release) and self.has_upgrade() and not old.has_upgrade()
         return is_new and old.newest < self.newest and self.classes[-1][0] <= old.newest
 
-    def to_array(self) -> list[Any]:
-        """Returns the form for an announcement, in which each command must take no more room than in release 0.8.0."""
-        classes = [
-            (oldest, newest, {name: body.to_array() for name, body in bodies.items()})
-            for oldest, newest, bodies in self.classes
-        ]
-        return [self.python, classes, self.release, self.accepted]
-
     @property
     def announced_bytes(self) -> int:
-        return len(msgspec.json.encode(self.to_array()))
+        return len(msgspec.json.encode(self))
 
     def within(self, max_bytes: int) -> Fingerprint:
-        """Returns a fingerprint with at most these `announced_bytes`, and without the hashes for older Pythons. It first
-        omits the more precise hashes, and then lets the commands that do not fit share one entry.
-        """
-        fingerprint = self._with_each_body(before_python_3_15=None)
-        if fingerprint.announced_bytes > max_bytes:
-            fingerprint = fingerprint._with_each_body(by_version=())
+        """Returns a fingerprint with at most these `announced_bytes`.
 
+        It first omits all but the hashes of bytecode, and then lets the commands that do not fit share one entry.
+        """
+        if self.announced_bytes <= max_bytes:
+            return self
+
+        fingerprint = self._with_each_body(by_version=(), before_python_3_15=None)
         classes = fingerprint.classes
         kept = max((len(bodies) for _, _, bodies in classes), default=0)
         while fingerprint.announced_bytes > max_bytes and kept:
@@ -197,17 +185,9 @@ def _merged(bodies: dict[str, Body], kept: int) -> dict[str, Body]:
     names = sorted(bodies, key=lambda name: (_HOOK not in name, name))  # a missing hook would count as a change
     if not (rest := [bodies[name] for name in names[kept:]]):
         return bodies
-    source = short_hash([one.source for one in rest]) if all(one.source for one in rest) else ""
-    columns = zip(*(one.variants or (one.source,) * len(ALL_QUIRKS) for one in rest))
-    variants = if_distinct(short_hash(list(column)) for column in columns) if source else ()
-    merged = Body(source, short_hash([one.bytecode for one in rest]), max(one.uses for one in rest), variants)
-    label = f"one of the {len(rest)} commands from {names[kept][:50]} on ({short_hash(names[kept:])[:6]})"
+    merged = Body(bytecode=short_hash([one.bytecode for one in rest]), uses=max(one.uses for one in rest))
+    label = f"{GROUP_PREFIX}{len(rest)} commands from {names[kept][:50]} on ({short_hash(names[kept:])[:6]})"
     return {**{name: bodies[name] for name in names[:kept]}, label: merged}
-
-
-def if_distinct(hashes: Iterable[str]) -> tuple[str, ...]:
-    variants = tuple(hashes)
-    return variants if len(set(variants)) > 1 else ()
 
 
 def hook_name(version: int) -> str:

@@ -1,6 +1,7 @@
 """Describes the code that one command reaches, for `fingerprint.py`.
 
-`Walk` computes the hashes that every release has, and `VersionWalk` those of `Body.by_version`.
+`VersionWalk` computes the hashes of `Body.by_version`. `Walk` sees less, and knows no versions. It provides
+`Body.bytecode` and `Body.uses`, and stands in for a `VersionWalk` that fails.
 """
 
 import ast
@@ -34,20 +35,12 @@ from ...._replicated.definition.replicated import layout_of
 from ...._replicated.versions.sources import Source, source_of, syntax_of
 from ...._util.models import is_model
 from .application import PACKAGE, Application
-from .code_hashes import (
-    BYTECODE_PREFIX,
-    Body,
-    if_distinct,
-    short_hash,
-)
+from .code_hashes import BYTECODE_PREFIX, UNKNOWN_HASH, Body, short_hash
 from .model_parts import CREATING_METHODS, checks_within, is_generated, options_of, validators_of
-from .python_quirks import ALL_QUIRKS, OWN_QUIRKS, Quirks
 
 _MISSING: Final[Any] = object()
 #: Stands for an object that has no description as plain data.
 _UNKNOWN: Final = "\0"
-#: `VersionWalk` sees the source as Python 3.11 does, whichever Python it runs on.
-_FIXED_QUIRKS: Final = ALL_QUIRKS[1]
 #: The fields of syntax nodes that do not affect behaviour.
 _IGNORED_FIELDS: Final = frozenset(("ctx", "kind", "type_comment", "type_params", "annotation", "returns", "simple"))
 #: Instructions that depend on the layout of the source.
@@ -65,9 +58,6 @@ class Walk:
         self._has_source = True
         self._uses = 0
         self._constants: set[tuple[int, str]] = set()
-        self._quirks = OWN_QUIRKS
-        #: Whether the description depends on `_quirks`.
-        self._has_variants = False
 
     def refer(self, value: Any, owner: type[Any] | None) -> str | None:
         """Returns the number of a function or class of the application, and None for anything else."""
@@ -80,7 +70,7 @@ class Walk:
         elif isinstance(value, (functools.partial, functools.cached_property)):
             return self.refer(value.func, owner)
         module: str | None
-        if self._is_class(value):
+        if isinstance(value, type):
             module, owner = value.__module__, value
         elif isinstance(value, types.FunctionType):
             module = value.__globals__.get("__name__")
@@ -102,15 +92,15 @@ class Walk:
                 self.refer(method, self._cls)
 
     def body(self) -> Body:
+        """Returns the command's hashes for the case that `VersionWalk` fails."""
         roots = list(self.found)
-        source, bytecode = (self._hash_of(roots, one, OWN_QUIRKS) for one in (self._source_of, self._bytecode_of))
-        if not self._has_source:
-            return Body("", bytecode, self._uses)
-        variants = [self._hash_of(roots, self._source_of, one) for one in ALL_QUIRKS if self._has_variants]
-        return Body(source, bytecode, self._uses, if_distinct(variants))
+        source = self._hash_of(roots, self._source_of)
+        bytecode = self._hash_of(roots, self._bytecode_of)
+        fallback = UNKNOWN_HASH + source if self._has_source else UNKNOWN_HASH
+        return Body(bytecode=bytecode, uses=self._uses, by_version=((0, fallback),))
 
-    def _hash_of(self, roots: list[tuple[Any, Any]], describe: Callable[[Any, Any], str], quirks: Quirks) -> str:
-        self.found, self._constants, self._quirks = list(roots), set(), quirks
+    def _hash_of(self, roots: list[tuple[Any, Any]], describe: Callable[[Any, Any], str]) -> str:
+        self.found, self._constants = list(roots), set()
         texts = []
         for value, owner in self.found:  # it grows meanwhile
             texts.append(describe(value, owner) if isinstance(value, types.FunctionType) else self._class(value))
@@ -122,23 +112,17 @@ class Walk:
         """Describes what the code so far may use on objects whose classes are not part of the state."""
         return ()
 
-    def _is_class(self, value: Any) -> bool:
-        if type(value) is not types.GenericAlias:
-            return isinstance(value, type)
-        self._has_variants = True
-        return self._quirks.alias_is_class
-
     def _own_attribute(self, cls: type[Any], name: str) -> Any:
         """Returns an attribute that the class itself defines, or `_MISSING`."""
         if not (issubclass(cls, enum.Enum) and name in cls.__members__):
             return vars(cls).get(name, _MISSING)
-        self._has_variants = True
-        return cls.__members__[name] if self._quirks.shows_member(cls, name) else _MISSING
+
+        inherited = [vars(base).get(name) for base in cls.__mro__[1:]]
+        is_hidden = any(isinstance(one, types.DynamicClassAttribute) for one in inherited)  # `name` and `value`
+        return _MISSING if is_hidden else cls.__members__[name]
 
     def _class(self, cls: Any) -> str:
         """Describes what a class does without being called by name: its special methods and its defaults."""
-        if type(cls) is types.GenericAlias:
-            return ""
         if issubclass(cls, enum.Enum):
             return "enum"
         texts = self._special_methods(cls)
@@ -262,7 +246,7 @@ class Walk:
             return f"{self._tree(node.value, scope)}.{node.attr}"
         is_self = isinstance(node.value, ast.Name) and node.value.id in ("self", "cls")
         is_super = isinstance(node.value, ast.Call) and getattr(node.value.func, "id", "") == "super"
-        if self._is_class(parent) and self._application.owns(parent.__module__):
+        if isinstance(parent, type) and self._application.owns(parent.__module__):
             return f"class.{self._attribute(node.attr, parent)}"
         owner = (scope.owner or self._cls) if is_self or is_super else None
         return f"{self._tree(node.value, scope)}.{self._attribute(node.attr, owner)}"
@@ -361,8 +345,8 @@ class VersionWalk(Walk):
             if hasattr(cls, "__post_init__") and self._has(since):
                 self.refer(cls.__post_init__, cls)
         roots = list(self.found)
-        text = self._hash_of(roots, self._source_of, _FIXED_QUIRKS)
-        return text if self._has_source else BYTECODE_PREFIX + self._hash_of(roots, self._bytecode_of, _FIXED_QUIRKS)
+        text = self._hash_of(roots, self._source_of)
+        return text if self._has_source else BYTECODE_PREFIX + self._hash_of(roots, self._bytecode_of)
 
     def _has(self, since: int) -> bool:
         """Returns whether this version has what the version `since` added."""
@@ -403,7 +387,7 @@ class VersionWalk(Walk):
 
         is_of_own_class = isinstance(node.value, ast.Name) and node.value.id == "cls"
         parent = scope.owner if is_of_own_class else self._static(node.value, scope)
-        if parent is None or not (self._is_class(parent) and self._application.owns(parent.__module__)):
+        if not (isinstance(parent, type) and self._application.owns(parent.__module__)):
             return super()._reference(node, scope)
 
         self._add_helper(parent)

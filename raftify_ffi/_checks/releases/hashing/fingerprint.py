@@ -5,7 +5,7 @@ constants. It does not cover the standard library, installed packages other than
 changes are tied to library formats.
 
 The hash of the syntax tree ignores layout, comments, docstrings, annotations and the names of local variables, functions
-and classes, and can be compared across Python versions (`python_quirks.py`). The hash of the bytecode is the fallback
+and classes, and can be compared across Python versions. The hash of the bytecode is the fallback
 for code without source, and can only be compared within one Python version.
 """
 
@@ -35,7 +35,7 @@ from .code_hashes import DEFAULT_PREFIX, UNKNOWN_HASH, UPGRADE, Body, Fingerprin
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant
 
 _PYTHON: Final = sys.implementation.cache_tag or ""
-_UNKNOWN: Final = Body(UNKNOWN_HASH, UNKNOWN_HASH, by_version=((0, UNKNOWN_HASH),))
+_UNKNOWN: Final = Body(bytecode=UNKNOWN_HASH, by_version=((0, UNKNOWN_HASH),))
 
 
 def fingerprint_of(
@@ -116,16 +116,14 @@ class _Hasher:
 
         roots = [value for value, _ in walk.found] + self._created_with(cls)
         if marks_alarm_handler and not is_own and len(walk.found) > 1:
-            # Releases up to 0.5.0 hash only the other overrides. `by_version` covers the handler too.
+            # Only `by_version` covers the handler beside other overrides.
             walk = Walk(self._application, cls)
             walk.refer_to_overrides(with_marked_handler=False)
         if cls is not self._interface.cls:
             walk.refer(cls, cls)  # a call may create or delete the part
         body = walk.body()
-
-        coarse_hash = body.variants[0] if body.variants else body.source
-        fallback = ((0, UNKNOWN_HASH + coarse_hash),)
-        return replace(body, by_version=self._inspect(name, partial(self._by_version, cls, roots, signature), fallback))
+        by_version = self._inspect(name, partial(self._by_version, cls, roots, signature), body.by_version)
+        return replace(body, by_version=by_version)
 
     def _created_with(self, cls: type[Any]) -> list[type[Any]]:
         """Returns the parts that a call to a part of this class may create or delete."""
