@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
-import msgspec
 import pydantic
 from pydantic import BaseModel, Field, PositiveInt
 

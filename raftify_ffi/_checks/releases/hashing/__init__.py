@@ -3,6 +3,6 @@
 These hashes are frozen. Directories, archives and users' `accept_code` hold them, so any change to
 how one is computed would look like a change of the application.
 
-- `fingerprint.py`, `application.py`, `code_walk.py` and `model_parts.py` compute them.
+- `fingerprint.py`, `application.py`, `code_walk.py`, `lazy_names.py` and `model_parts.py` compute them.
 - `code_hashes.py` holds them, in the form that is stored and announced.
 """

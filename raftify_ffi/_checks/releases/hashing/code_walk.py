@@ -36,6 +36,7 @@ from ...._replicated.versions.sources import Source, source_of, syntax_of
 from ...._util.models import is_model
 from .application import PACKAGE, Application
 from .code_hashes import BYTECODE_PREFIX, UNKNOWN_HASH, Body, short_hash
+from .lazy_names import global_value
 from .model_parts import CREATING_METHODS, checks_within, is_generated, options_of, validators_of
 
 _MISSING: Final[Any] = object()
@@ -177,7 +178,7 @@ class Walk:
         """Returns the value of a name that the function does not bind itself."""
         code = function.__code__
         if name not in code.co_freevars:
-            return function.__globals__.get(name, _MISSING)
+            return global_value(function.__globals__, name, _MISSING)
         try:
             return (function.__closure__ or ())[code.co_freevars.index(name)].cell_contents
         except ValueError:
@@ -254,14 +255,14 @@ class Walk:
     def _static(self, node: ast.expr, scope: _Scope) -> Any:
         """Returns the value of a name, or of a dotted name within modules."""
         if isinstance(node, ast.Name) and node.id not in scope.local:
-            return scope.names.get(node.id) if scope.function is None else self._free(scope.function, node.id)
+            return global_value(scope.names, node.id) if scope.function is None else self._free(scope.function, node.id)
         if isinstance(node, ast.Attribute) and isinstance(parent := self._static(node.value, scope), types.ModuleType):
-            return vars(parent).get(node.attr)
+            return global_value(vars(parent), node.attr)
         return None
 
     def _global(self, names: dict[str, Any], name: str) -> str:
         """Describes a constant by the expression that defines it. Its value may rightly differ between nodes."""
-        return self.refer(names.get(name), None) or self._definition(names, name)
+        return self.refer(global_value(names, name), None) or self._definition(names, name)
 
     def _definition(self, names: dict[str, Any], name: str) -> str:
         self._application.note_globals(names)
@@ -308,7 +309,7 @@ class Walk:
             elif name.endswith(("_ATTR", "_METHOD")) and isinstance(value, str):
                 parent = self._free(function, previous) if isinstance(previous, str) else None
                 if isinstance(parent, types.ModuleType):
-                    yield self.refer(vars(parent).get(value), None) or value
+                    yield self.refer(global_value(vars(parent), value), None) or value
                 else:
                     on_self = previous == "self" or name == "LOAD_SUPER_ATTR"
                     yield f"{name[0]}.{self._attribute(value, (owner or self._cls) if on_self else None)}"
@@ -408,7 +409,7 @@ class VersionWalk(Walk):
 
     def _global(self, names: dict[str, Any], name: str) -> str:
         text = super()._global(names, name)
-        if isinstance(names.get(name), functools.partial):  # `refer` omits its arguments
+        if isinstance(global_value(names, name), functools.partial):  # `refer` omits its arguments
             text += self._definition(names, name)
         return text
 
