@@ -197,7 +197,7 @@ class Caller(ABC):
 
         A command takes the route of its previous call. It is retried only after a refusal that proves that it did
         not run. If a quota rejects it, it is retried with permission to use `headroom` percent of the headroom.
-        The first attempt omits that, because a cluster on an older release rejects it.
+        The first attempt omits that, because library formats before 3 reject it.
         """
         try:
             route: Route | None = self._routes.get(method if path is None else (method, path.data))

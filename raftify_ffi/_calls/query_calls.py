@@ -144,9 +144,6 @@ class OfPart:
         return _read(self._signature, self._signature.result, answer, checks_renames=True, is_outdated=False)
 
     def asks_again(self, error: Refused) -> bool:
-        if self._expected and error.code == "raftify.wrong_call":  # releases up to 0.5.0 lack `expecting`
-            self._expected = None
-            return True
         return error.code == "raftify.no_state"
 
 
@@ -154,9 +151,7 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     """Returns the error for a query that timed out. It names the query, and adds advice if a node had received it."""
     if type(error) is not RaftTimeout:
         return error  # there was no leader
-    # Nodes of older releases use the second wording.
-    was_received = any(text in str(error) for text in ("has not replied", "has not answered"))
-    advice = f"; {SLOW_QUERY_ADVICE}" if was_received else ""
+    advice = f"; {SLOW_QUERY_ADVICE}" if "has not replied" in str(error) else ""
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 

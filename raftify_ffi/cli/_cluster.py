@@ -161,8 +161,6 @@ def on_service() -> Iterator[None]:
             raise
         reason = one_line(error).partition(";")[0]
         cure = "this command is for nodes of `raftify_cli serve` without --sql; for other clusters, use raftify_cli sql, call or query"
-        if " has no query " in reason or " has no command " in reason:
-            cure = "this command needs a newer release; upgrade every member"
         raise CliError(f"{reason}: {cure}", ExitCode.REJECTED) from error
 
 

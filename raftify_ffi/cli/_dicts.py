@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from .._errors import suppress_refusal
 from .._model.quota import format_size
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
@@ -82,13 +81,8 @@ def _delete(addr: str, name: str, key: str, output: str) -> None:
 
 async def _all_names(shared: Shared) -> list[str]:
     from ..kit import Dicts
-    from ..kit._common.upgrade import OLDER_RELEASE
-    from ..kit._connect import part_of
 
-    with suppress_refusal(OLDER_RELEASE):
-        return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
-    part, names = part_of(shared, "dicts")
-    return [names.local(name) for name in await part.call(Dicts.names) if names.has(name)]
+    return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
 
 
 @click.group("dict")

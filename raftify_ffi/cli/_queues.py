@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from .._errors import suppress_refusal
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 from ._program_signals import ProgramSignals
@@ -137,19 +136,11 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
     """
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
-        from ..kit._common.upgrade import OLDER_RELEASE
-        from ..kit._connect import part_of
         from ..kit._queues.messages import Counts
-        from ..kit._queues.state import Queues
 
-        names = [] if name is None else [name]
-        if name is None:
-            with suppress_refusal(OLDER_RELEASE):
-                queues = await shared.list_queues(limit=None)
-                return {one.name: Counts(*one[1:6])._asdict() for one in queues}
-            part, namespace = part_of(shared, "queues")
-            names = [namespace.local(one) for one in await part.call(Queues.names) if namespace.has(one)]
-        return {one: (await shared.queue(one).counts())._asdict() for one in names}
+        if name is not None:
+            return {name: (await shared.queue(name).counts())._asdict()}
+        return {one.name: Counts(*one[1:6])._asdict() for one in await shared.list_queues(limit=None)}
 
     found = _service.ask(addr, look)
     if _render.wants_json(output):
@@ -277,14 +268,12 @@ def _delete(addr: str, name: str, output: str) -> None:
 @_options.any_node
 def _timers(addr: str) -> None:
     """Show the timers that put jobs into queues, and when each fires next, as JSON."""
-    from ..kit._common.upgrade import OLDER_RELEASE
 
     async def describe(shared: Shared) -> dict[str, str]:
         texts = await shared.timers.all()
-        with suppress_refusal(OLDER_RELEASE):
-            for timer in await shared.timers.page(limit=None):
-                if timer.name in texts and timer.estimated_next:
-                    texts[timer.name] += f", next at {timer.estimated_next:%Y-%m-%d %H:%M:%S} UTC"
+        for timer in await shared.timers.page(limit=None):
+            if timer.name in texts and timer.estimated_next:
+                texts[timer.name] += f", next at {timer.estimated_next:%Y-%m-%d %H:%M:%S} UTC"
         return texts
 
     _render.print_json(_service.ask(addr, describe))

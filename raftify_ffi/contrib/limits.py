@@ -7,8 +7,7 @@ Importing this module registers the schemes `raftify://` and `async+raftify://`.
 - A moving window has a running total of its hits, and one key for each hit, named after the total before it. The hits
   in the window are the difference between the total and the oldest of these keys, so a hit costs the same for any limit.
 
-A hit is one command. Library format 2 lacks those for the last two strategies, so there a hit reads and then writes the
-same keys. Clients of 0.2.0 always do.
+A hit is one command.
 """
 
 import asyncio
@@ -19,11 +18,10 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from .. import RaftError, Refused, kit
+from .. import RaftError, kit
 from .._ffi.logs import package_logger
 from .._util.frameworks import requiring
 from ._outages import check_cluster, reject_credentials
-from ._upgrades import NewCommands
 
 with requiring("limits"):
     from limits import storage
@@ -80,13 +78,6 @@ def _moving_options(limit: int, expiry: int) -> dict[str, Any]:
     return {"limit": min(limit, _MAX_LIMIT), "window": _ttl(expiry), "now": time.time()}
 
 
-def _add_hit(
-    window: kit.Transaction[Any] | kit.BlockingTransaction[Any], key: str, total: int, amount: int, expiry: int
-) -> None:
-    window.set(_total_key(key), total + amount, ttl=_ttl(expiry))
-    window.set(f"{_total_key(key)}{total:020d}", time.time(), ttl=_ttl(expiry))
-
-
 class _Periods:
     """The current and the previous period of a sliding window."""
 
@@ -106,9 +97,6 @@ class _Periods:
         """Returns the keyword arguments of `hit_sliding_window`."""
         weight, ttl = self._left / self._expiry, _ttl(2 * self._expiry)
         return {"limit": min(limit, _MAX_LIMIT), "previous": self.previous, "weight": weight, "ttl": ttl}
-
-    def hits(self, counts: Mapping[str, int]) -> int:
-        return int(counts.get(self.previous, 0) * self._left / self._expiry) + counts.get(self.current, 0)
 
 
 class RaftifyStorage(
@@ -137,7 +125,6 @@ class RaftifyStorage(
         _check_settings(uri, options)
         # slowapi calls the synchronous storage from its event loop.
         self._dict = kit.connect_blocking(uri, allow_in_event_loop=True, fail_fast=fail_fast).dict(key_prefix)
-        self._new_commands = NewCommands()
 
     @property
     def base_exceptions(self) -> type[Exception]:
@@ -173,20 +160,7 @@ class RaftifyStorage(
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         if amount > limit:
             return False
-        if self._new_commands.may_work:
-            with self._new_commands.attempt():
-                return self._dict.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
-
-        def fits() -> bool:
-            return self.get_moving_window(key, limit, expiry)[1] + amount <= limit
-
-        def hit(window: kit.BlockingTransaction[Any]) -> bool:
-            total = window.get(_total_key(key), 0)
-            if is_admitted := fits():
-                _add_hit(window, key, total, amount, expiry)
-            return is_admitted
-
-        return fits() and self._dict.transaction(hit)  # a client that is over its limit causes no writes
+        return self._dict.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
 
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         periods = _Periods(key, expiry)
@@ -196,18 +170,7 @@ class RaftifyStorage(
         if amount > limit:
             return False
         periods = _Periods(key, expiry)
-        if self._new_commands.may_work:
-            with self._new_commands.attempt():
-                return self._dict.hit_sliding_window(periods.current, amount, **periods.options(limit))
-        counts = self._dict.get_many(periods.keys)
-        if periods.hits(counts) + amount > limit:
-            return False
-        counts[periods.current] = self._dict.increment(periods.current, amount, ttl=_ttl(2 * expiry))
-        if periods.hits(counts) <= limit:
-            return True
-        with suppress(Refused):  # the window has been cleared
-            self._dict.increment(periods.current, -amount, create=False)
-        return False
+        return self._dict.hit_sliding_window(periods.current, amount, **periods.options(limit))
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         for period in _Periods(key, expiry).keys:
@@ -246,7 +209,6 @@ class AsyncRaftifyStorage(
     ) -> None:
         super().__init__(uri, wrap_exceptions=wrap_exceptions)
         self._url, self._name, self._fail_fast = uri.removeprefix("async+"), key_prefix, fail_fast
-        self._new_commands = NewCommands()
         _check_settings(self._url, options)
 
     async def _dict(self) -> kit.Dict[Any]:
@@ -298,20 +260,7 @@ class AsyncRaftifyStorage(
         if amount > limit:
             return False
         counters = await self._dict()
-        if self._new_commands.may_work:
-            with self._new_commands.attempt():
-                return await counters.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
-
-        async def fits() -> bool:
-            return (await self.get_moving_window(key, limit, expiry))[1] + amount <= limit
-
-        async def hit(window: kit.Transaction[Any]) -> bool:
-            total = await window.get(_total_key(key), 0)
-            if is_admitted := await fits():
-                _add_hit(window, key, total, amount, expiry)
-            return is_admitted
-
-        return await fits() and await counters.transaction(hit)
+        return await counters.hit_moving_window(_stored(key), amount, **_moving_options(limit, expiry))
 
     async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         counters = await self._dict()
@@ -323,18 +272,7 @@ class AsyncRaftifyStorage(
             return False
         counters = await self._dict()
         periods = _Periods(key, expiry)
-        if self._new_commands.may_work:
-            with self._new_commands.attempt():
-                return await counters.hit_sliding_window(periods.current, amount, **periods.options(limit))
-        counts = await counters.get_many(periods.keys)
-        if periods.hits(counts) + amount > limit:
-            return False
-        counts[periods.current] = await counters.increment(periods.current, amount, ttl=_ttl(2 * expiry))
-        if periods.hits(counts) <= limit:
-            return True
-        with suppress(Refused):
-            await counters.increment(periods.current, -amount, create=False)
-        return False
+        return await counters.hit_sliding_window(periods.current, amount, **periods.options(limit))
 
     async def clear_sliding_window(self, key: str, expiry: int) -> None:
         counters = await self._dict()

@@ -10,7 +10,7 @@ from typing import Any, overload
 from .._calls.caller import Caller, Cluster, caller_of
 from .._calls.calls import Path
 from .._client.client import RaftServiceClient
-from .._errors import InvalidArgument, Refused
+from .._errors import InvalidArgument
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.credentials import Credential, Credentials, FilePath
@@ -25,7 +25,6 @@ from ._common.paging import page_size
 from ._common.part import PartProxy
 from ._common.releases import Releases
 from ._common.typed import value_codec
-from ._common.upgrade import check_release
 from ._common.values import size_of, text_of
 from ._counters import Counter
 from ._dicts.calls import DictCalls
@@ -368,11 +367,7 @@ class Shared:
 
     async def list_prefixes(self) -> list[PrefixUsage]:
         """Returns the `prefix`, `size` and `quota` of each prefix that has a quota, and of up to 1,000 others."""
-        try:
-            return await self._caller.call(SharedState.prefix_usage, (), {}, self._limit)
-        except Refused as refusal:
-            check_release(SharedState.prefix_usage, refusal)
-            raise
+        return await self._caller.call(SharedState.prefix_usage, (), {}, self._limit)
 
     # ---- closing -----------------------------------------------------------------------------------------------------
 

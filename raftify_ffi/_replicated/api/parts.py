@@ -5,7 +5,7 @@ from ..definition.accounts import containers_in
 from ..definition.costs import collect_result, costs, heartbeat, reserve_result
 from ..definition.format_markers import Added, Derived, Removed, added_in, internal_in
 from ..definition.replicated import declared_fields_only
-from ..definition.state_id import QUERY_NAME, StateId, split_result, wrap_query
+from ..definition.state_id import StateId, split_result, wrap_query
 from ..restored import is_lost, lost_in
 from ..table.byte_table import ByteTable, bound_between, entry_size
 from ..table.field import PIECE_ENTRIES, Step, pieces
@@ -19,7 +19,6 @@ __all__ = [
     "MAX_ALARMS_PER_COMMAND",
     "PIECE_ENTRIES",
     "POSITION_BYTES",
-    "QUERY_NAME",
     "Added",
     "Alarms",
     "ByteTable",

@@ -13,9 +13,8 @@ from msgspec import msgpack
 from ..context import Moment
 from .interface import LIBRARY
 
-QUERY_NAME: Final = "with_state_id"
-#: A call of that query, up to its arguments, which are the wrapped call.
-_QUERY_PREFIX: Final = b"\x94" + b"".join(map(msgpack.encode, (LIBRARY, 1, QUERY_NAME)))
+#: A call of `with_state_id`, up to its arguments, which are the wrapped call.
+_QUERY_PREFIX: Final = b"\x94" + b"".join(map(msgpack.encode, (LIBRARY, 1, "with_state_id")))
 #: Starts a result that has a state id. MessagePack never uses this byte.
 _RESULT_PREFIX: Final = b"\xc1"
 _RESTORE_ID_BYTES: Final = 8
@@ -50,10 +49,8 @@ def unwrap_query(data: bytes) -> bytes | None:
     return data[len(_QUERY_PREFIX) :] if data.startswith(_QUERY_PREFIX) else None
 
 
-def split_result(data: bytes) -> tuple[StateId | None, bytes]:
-    """Returns the state id of a result, if it has one, and the result of the wrapped call."""
-    if not data.startswith(_RESULT_PREFIX):
-        return None, data
+def split_result(data: bytes) -> tuple[StateId, bytes]:
+    """Returns the state id of a result, and the result of the wrapped call."""
     middle = len(_RESULT_PREFIX) + _RESTORE_ID_BYTES + _VERSION_BYTES
     end = middle + _INDEX_BYTES
     return StateId(data[len(_RESULT_PREFIX) : middle], int.from_bytes(data[middle:end], "big")), data[end:]

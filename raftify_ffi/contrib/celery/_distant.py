@@ -15,7 +15,7 @@ from kombu.utils.json import loads
 from ... import RaftError, kit
 from ..._ffi.logs import package_logger
 from ...kit._connect import part_of
-from ._session import if_supported, is_outage
+from ._session import is_outage
 
 logger = package_logger("raftify.celery")
 
@@ -65,7 +65,7 @@ def ids_to_revoke(body: dict[str, Any]) -> list[str]:
 
 async def store_revoked(shared: kit.Shared, ids: list[str]) -> None:
     try:
-        if (date := await if_supported(part_of(shared, "queues")[0].call(kit.Queues.last_job_date))) is not None:
+        if (date := await part_of(shared, "queues")[0].call(kit.Queues.last_job_date)) is not None:
             ttl = max(date - time.time(), 0.0) + _REVOKED_MARGIN_S
             await shared.dict(_REVOKED).update(dict.fromkeys(ids, True), ttl=min(ttl, 1e9))
     except RaftError as error:

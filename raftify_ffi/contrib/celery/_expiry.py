@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from ... import RaftError, kit
 from ..._ffi.logs import package_logger
-from ._session import BINDINGS, if_supported, is_outage
+from ._session import BINDINGS, is_outage
 
 logger = package_logger("raftify.celery")
 
@@ -53,7 +53,7 @@ class ExpiringQueue:
         """Keeps the queue and its bindings for at least `expires` seconds from now."""
         if (now := time.monotonic()) < self.renewed_at + self.expires * _RENEWAL_FRACTION:
             return
-        await if_supported(shared.queue(self.name).expire(self._ttl))
+        await shared.queue(self.name).expire(self._ttl)
         for key, pattern in self.bindings.copy().items():
             if not await shared.dict(BINDINGS).touch(key, self._ttl):
                 await self.bind(shared, key, pattern)

@@ -9,7 +9,6 @@ import logging
 import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,16 +18,13 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 from kombu.utils.json import dumps
 
 from ... import QuotaExceeded, RaftError, Refused, kit
-from ..._errors import suppress_refusal
 from ..._ffi.logs import package_logger
-from ...kit._common.upgrade import OLDER_RELEASE
 from ._distant import WAITS, control_command, delivery_date, ids_to_revoke, store_revoked
 from ._expiry import ExpiringQueue, Lifetime, ttl_of
 from ._session import (
     BINDINGS,
     BackgroundCall,
     Session,
-    if_supported,
     is_outage,
     session_for,
     through_outages,
@@ -235,10 +231,12 @@ class Publisher(virtual.Channel):  # type: ignore[misc]
         is_reply = (message["properties"]["delivery_info"].get("exchange") or "").endswith(_CONTROL_SUFFIX)
         jobs = (self._blocking.with_headroom() if is_reply else self._blocking).queue(queue)
         put = partial(jobs.put, priority=priority, attempts=_ATTEMPTS, ttl=ttl, idempotency_key=idempotency_key)
-        if (date := delivery_date(message["headers"])) is None or not call_kit(_put_at, put, message, date):
+        if (date := delivery_date(message["headers"])) is None:
             call_kit(put, dumps(message))
+        else:
+            call_kit(put, dumps({**message, WAITS: True}), at=date)
         if routed is not None:  # if the queue has just been deleted, this message has created it again
-            self._run(if_supported(self._shared.queue(queue).expire(routed.expires)))
+            self._run(self._shared.queue(queue).expire(routed.expires))
 
     def _put_fanout(self, exchange: str, message: Payload, routing_key: str, **_: Any) -> None:
         shared = self._shared.with_headroom() if exchange.endswith(_CONTROL_SUFFIX) else self._shared
@@ -267,11 +265,3 @@ def call_kit[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) ->
         if is_outage(error):
             raise RecoverableConnectionError(str(error)) from error
         raise
-
-
-def _put_at(put: Callable[..., int], message: Payload, date: datetime) -> bool:
-    """Returns False if the cluster has yet to be upgraded for this. The task then waits in a worker."""
-    with suppress_refusal(OLDER_RELEASE):
-        put(dumps({**message, WAITS: True}), at=date)
-        return True
-    return False

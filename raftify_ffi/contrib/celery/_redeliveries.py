@@ -13,7 +13,7 @@ from weakref import WeakSet
 from ... import kit
 from ..._ffi.logs import package_logger
 from ._distant import delivery_date, task_headers
-from ._session import if_supported, through_outages
+from ._session import through_outages
 
 Job = kit.Job[Any]
 
@@ -45,8 +45,8 @@ class Redeliveries:
         for job in jobs:
             if job.attempt == 1 or (headers := task_headers(job)) is None:
                 accepted.append(job)
-            elif job.attempt > last and await self._dead_letter(job, headers):
-                pass
+            elif job.attempt > last:
+                await self._dead_letter(job, headers)
             elif delivery_date(headers) is not None:  # it will not run soon
                 accepted.append(job)
             elif suspects and any(one.attempt == last for one in (job, *suspects)):
@@ -59,18 +59,12 @@ class Redeliveries:
         await asyncio.gather(*(job.release() for job in reversed(returned)))
         return accepted
 
-    async def _dead_letter(self, job: Job, headers: dict[str, Any]) -> bool:
-        """Returns False if the cluster's library format does not support this."""
+    async def _dead_letter(self, job: Job, headers: dict[str, Any]) -> None:
         reason = f"{job.attempt - 1} deliveries were not acknowledged, and max_redeliveries is {self._limit}"
-        was_held = await through_outages(partial(_try_dead_letter, job, reason))
+        was_held = await through_outages(partial(job.dead_letter, reason))
         if was_held:
             logger.error(
                 "task %s[%s] is now a dead letter, because %s; after you have fixed the cause, requeue it with "
                 "`raftify_cli queue revive URL %s %d`",
                 *(headers["task"], headers.get("id"), reason, job.queue, job.number),
             )
-        return was_held is not None
-
-
-async def _try_dead_letter(job: Job, reason: str) -> bool | None:
-    return await if_supported(job.dead_letter(reason))

@@ -20,12 +20,11 @@ from kombu.utils.compat import detect_environment
 
 from ... import Closed, RaftError, Refused, kit
 from ..._client.loop_thread import LoopThread
-from ..._errors import suppress_refusal
 from ..._model.background import log_if_failed
 from ..._util.cancel_scope import cancel_all
 from ..._util.monkey_patching import handle_in_greenlet
 from ..._util.threads import tell
-from ...kit._common.upgrade import OLDER_RELEASE
+from ...kit._common.library_format import OLDER_RELEASE
 from .._outages import is_unavailable
 
 logging.getLogger("raftify.celery").addFilter(handle_in_greenlet)
@@ -55,13 +54,6 @@ async def through_outages[T](call: Callable[[], Awaitable[T]]) -> T:
             if not is_outage(error):
                 raise
         await asyncio.sleep(RETRY_DELAY_S)
-
-
-async def if_supported[T](call: Awaitable[T]) -> T | None:
-    """Returns the result of a call, or None if the cluster has yet to be upgraded for it."""
-    with suppress_refusal(OLDER_RELEASE):
-        return await call
-    return None
 
 
 def check_setup(url: str) -> None:

@@ -17,7 +17,6 @@ from ..._errors import suppress_refusal
 from ..._ffi.logs import package_logger
 from ..._util.escape import escape as escape_controls
 from .._outages import ClusterUnavailable, check_cluster, connection_errors, reject_credentials
-from .._upgrades import NewCommands
 from ._eviction import SizeLimit, check_aliases, max_size_of
 from ._lock import MAX_TTL_S, Lock
 from ._patterns import Pattern, escape
@@ -33,11 +32,11 @@ _INTEGERS: Final = range(-(1 << 63), 1 << 63)
 
 
 @functools.cache
-def _connect(url: str, fail_fast: bool) -> tuple[kit.BlockingShared, NewCommands]:
+def _connect(url: str, fail_fast: bool) -> kit.BlockingShared:
     """Django creates a backend for each thread, or for each request under ASGI. They all share this connection."""
     check_cluster(url, "the LOCATION of a RaftifyCache", ImproperlyConfigured, logger)
     # Async views may call the synchronous methods, for example through `cache_page` or `request.session[…]`.
-    return kit.connect_blocking(url, allow_in_event_loop=True, fail_fast=fail_fast), NewCommands()
+    return kit.connect_blocking(url, allow_in_event_loop=True, fail_fast=fail_fast)
 
 
 @functools.cache
@@ -62,7 +61,6 @@ class _Keys:
     #: The keys that are never evicted, which include all locks.
     kept: kit.BlockingDict[Any]
     limit: SizeLimit | None
-    new_commands: NewCommands
 
 
 class RaftifyCache(BaseCache):  # type: ignore[misc]
@@ -85,10 +83,10 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
 
     def _open(self, worker: int | None) -> _Keys:
         url = self._location if worker is None else self._test_location or location_in_tests(self._location, worker)
-        shared, new_commands = _connect(url, self._fail_fast)
+        shared = _connect(url, self._fail_fast)
         limit = None if self._max_size is None else _size_limit(shared, self.key_prefix, self._max_size)
         kept = shared.dict("django.cache")
-        return _Keys(kept if limit is None else limit.keys, kept, limit, new_commands)
+        return _Keys(kept if limit is None else limit.keys, kept, limit)
 
     @property
     def _keys(self) -> _Keys:
@@ -187,20 +185,7 @@ class RaftifyCache(BaseCache):  # type: ignore[misc]
         name, ttl = self.make_and_validate_key(key), self.get_backend_timeout(timeout)
         if ttl == 0:
             return self._dict.delete(name)
-        data = _dumps(value)
-        if self._keys.new_commands.may_work:
-            with self._keys.new_commands.attempt():
-                return self._dict.replace(name, data, ttl=ttl)
-        if (entry := self._dict.entry(name)) is None:
-            return False
-        try:
-            self._dict.set(name, data, ttl=ttl, if_version=entry.version)
-        except Refused as error:
-            if error.code != "changed":
-                raise
-            # A concurrent save has won. That is the same as if it had overwritten this one, so there is no retry.
-            return bool(error.data["version"])
-        return True
+        return self._dict.replace(name, _dumps(value), ttl=ttl)
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self.get_backend_timeout(timeout)

@@ -10,14 +10,14 @@ from django.contrib.sessions.backends import cache as cache_sessions
 from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from ... import QuotaExceeded, Refused, kit
+from ... import QuotaExceeded, kit
 from ..._ffi.logs import package_logger
 from ..._model.sizes import SIZE_FORMS, to_bytes
 from ..._util.escape import escape
 
 logger = package_logger("raftify.django")
 
-#: How often a process checks the limit in the cluster, which may have been upgraded or replaced, and repeats a warning.
+#: How often a process checks the limit in the cluster, which may have been replaced, and repeats a warning.
 _INTERVAL_S: Final = 60.0
 
 
@@ -72,13 +72,8 @@ class SizeLimit:
         """Call this before a write."""
         if time.monotonic() < self._check_at:
             return
-        try:
-            if (info := self.keys.cache_info()) is None or info.max_size != self._max_size:
-                self.keys.set_max_size(self._max_size)
-        except Refused as error:
-            if error.code != "raftify.older_release":
-                raise
-            logger.warning("MAX_SIZE has no effect yet: %s", escape(str(error)))
+        if (info := self.keys.cache_info()) is None or info.max_size != self._max_size:
+            self.keys.set_max_size(self._max_size)
         self._check_at = time.monotonic() + _INTERVAL_S
 
     def report_full(self, error: QuotaExceeded) -> None:

@@ -6,14 +6,15 @@ from typing import Any
 
 from ..._calls.batcher import ByName
 from ..._client.blocking_watch import BlockingWatch
+from ..._errors import Refused
 from ..._ffi.timeouts import Timeout
 from ..._model.watch import Watch
 from .._common.errors import MessagesMissed
+from .._common.library_format import lacks_channels
 from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
 from .._common.tracker import StateTracker
 from .._common.typed import ValueCodec
-from .._common.upgrade import suppress_older_release
 from .._common.values import text_of
 from .state import Channels, Delivery, check_size
 
@@ -31,13 +32,25 @@ class Publisher:
 
     async def query[T](self, limit: Timeout, query: Callable[[], Awaitable[T]]) -> T:
         """Runs a query of the part. After an upgrade, the state has the part only from the next command on."""
-        with suppress_older_release():
+        try:
             return await query()
+        except Refused as refusal:
+            if not lacks_channels(refusal):
+                raise
         await self._send(limit, [])
         return await query()
 
     async def _send(self, limit: Timeout, messages: list[tuple[str, bytes]]) -> list[None]:
-        await self.part.within(limit).call(Channels.publish_messages, messages)
+        try:
+            await self.part.within(limit).call(Channels.publish_messages, messages)
+        except Refused as refusal:
+            if not lacks_channels(refusal):
+                raise
+            raise Refused(
+                'the cluster\'s class has no channels; add a field of type kit.Channels, and pass channels="…" to kit.on',
+                code=refusal.code,
+                committed=False,
+            ).of_the_library() from None
         return [None] * len(messages)
 
 

@@ -1,7 +1,8 @@
 """`PartProxy`: the calls of the kit's handles to one part of the cluster's state."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
@@ -12,19 +13,16 @@ from ..._calls.query_calls import OfPart
 from ..._client.remote_caller import RemoteCaller
 from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
-from ..._ffi.timeouts import DEFAULT, Timeout
+from ..._ffi.timeouts import DEFAULT, Timeout, remaining
 from ..._model.watch import Question, Watch
 from ..._replicated.api.classes import Method, Query
 from .breaker import CircuitBreaker
 from .heartbeats import send_heartbeat
-from .upgrade import check_release
+from .library_format import missing_format, wait_for_format
 
 
 class PartProxy:
-    """Calls one part of the state, with a deadline and with the percentage of the quota's headroom that it may use.
-
-    A call or watch that the cluster does not support yet raises `Refused` with the code `OLDER_RELEASE`.
-    """
+    """Calls one part of the state, with a deadline and with the percentage of the quota's headroom that it may use."""
 
     __slots__ = ("_breaker", "_headroom", "_limit", "_overtaken", "_path", "caller")
 
@@ -63,20 +61,33 @@ class PartProxy:
                 ended.set_result(None)
 
     async def call[**P, T](self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls a method. A command that the active library format lacks waits for a newer one until its deadline."""
+        begun = time.monotonic()
         try:
-            if self._breaker is None and not method.is_heartbeat:
-                return await self.caller.call(method, args, kwargs, self._limit, self._path, True, self._headroom)
-
-            limit = self.caller.limit(self._limit)
-            send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, headroom=self._headroom)
-            if method.is_heartbeat:
-                send = partial(send_heartbeat, send, limit or self.caller.default_timeout, self._overtaken)
-            if self._breaker is None:
-                return await send()
-            return await self._breaker.call(send, limit, is_query=isinstance(method, Query))
+            return await self.call_in_active_format(method, *args, **kwargs)
         except Refused as refusal:
-            check_release(method, refusal)
-            raise
+            needed = missing_format(method, refusal)
+            if needed is None:
+                raise
+
+        limit = self.caller.limit(self._limit)
+        await wait_for_format(self.caller, needed, remaining(limit, begun))
+        return await self.within(remaining(limit, begun)).call_in_active_format(method, *args, **kwargs)
+
+    def call_in_active_format[**P, T](
+        self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Awaitable[T]:
+        """Like `call`, but does not wait for a library format."""
+        if self._breaker is None and not method.is_heartbeat:
+            return self.caller.call(method, args, kwargs, self._limit, self._path, True, self._headroom)
+
+        limit = self.caller.limit(self._limit)
+        send = partial(self.caller.call, method, args, kwargs, self._limit, self._path, headroom=self._headroom)
+        if method.is_heartbeat:
+            send = partial(send_heartbeat, send, limit or self.caller.default_timeout, self._overtaken)
+        if self._breaker is None:
+            return send()
+        return self._breaker.call(send, limit, is_query=isinstance(method, Query))
 
     async def repeater[T](self, method: Method[Any, Any, T], /, *args: Any) -> Repeater[T]:
         """Returns a way to repeat a command without the GIL. It calls the command once, with harmless `args`."""
@@ -91,13 +102,7 @@ class PartProxy:
         return self.caller.watch(self.question(method, *args, **kwargs))
 
     def question[**P, T](self, method: Query[Any, P, T], /, *args: P.args, **kwargs: P.kwargs) -> Question[T]:
-        return _PartQuestion(method, args, kwargs, self._path)
-
-
-class _PartQuestion(OfPart):
-    def asks_again(self, error: Refused) -> bool:
-        check_release(self.method, error)
-        return super().asks_again(error)
+        return OfPart(method, args, kwargs, self._path)
 
 
 class Values[T](AsyncIterator[T]):

@@ -3,10 +3,8 @@
 A plain watch needs none, because each of its results is complete.
 """
 
-import math
-import time
 from copy import copy
-from typing import Any, Final
+from typing import Any
 
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
@@ -14,10 +12,6 @@ from ..._model.watch import Question, Watch
 from ..._replicated.api.classes import Query
 from ..._replicated.api.parts import StateId, split_result, wrap_query
 from .part import PartProxy
-from .upgrade import lacks_state_ids
-
-#: How long queries go without a state id after a node of an older release has rejected one.
-_PROBE_INTERVAL_S: Final = 30.0
 
 
 class StateTracker:
@@ -33,8 +27,6 @@ class StateTracker:
         self._has_result = False
         self._instance: bytes | None = None
         self._repair_index: int | None = None
-        #: When a node last rejected a query with a state id.
-        self.rejected_at = -math.inf
 
     def reset(self) -> None:
         self.was_replaced = self.was_repaired = False
@@ -53,26 +45,24 @@ class StateTracker:
         question = _Tracked(self._part.question(method, *args, **kwargs), self)
         return await self._part.caller.answer(question, self._limit)
 
-    def record(self, state: StateId | None) -> None:
-        instance = None if state is None else state.instance
-        self.was_replaced |= self._has_result and instance != self._instance
-        self._has_result, self._instance = True, instance
+    def record(self, state: StateId) -> None:
+        self.was_replaced |= self._has_result and state.instance != self._instance
+        self._has_result, self._instance = True, state.instance
         # A node may learn of a repair after the previous one did, so the index can fall.
-        if state is not None and (self._repair_index is None or state.repair_index > self._repair_index):
+        if self._repair_index is None or state.repair_index > self._repair_index:
             if self._repair_index is not None:
                 self.was_replaced = self.was_repaired = True
             self._repair_index = state.repair_index
 
 
 class _Tracked[T]:
-    """A query whose result has a state id, unless the node runs an older release."""
+    """A query whose result has a state id."""
 
     def __init__(self, question: Question[T], tracker: StateTracker) -> None:
         self._question, self._tracker = question, tracker
 
     def write(self) -> bytes:
-        query = self._question.write()
-        return query if time.monotonic() < self._tracker.rejected_at + _PROBE_INTERVAL_S else wrap_query(query)
+        return wrap_query(self._question.write())
 
     def read(self, answer: bytes) -> T:
         state, result = split_result(answer)
@@ -80,7 +70,4 @@ class _Tracked[T]:
         return self._question.read(result)
 
     def asks_again(self, error: Refused) -> bool:
-        if lacks_state_ids(error):
-            self._tracker.rejected_at = time.monotonic()
-            return True
         return self._question.asks_again(error)

@@ -15,7 +15,6 @@ from ..._util.backoff import FULL_JITTER, jittered
 from .._common.errors import WrongType
 from .._common.part import PartProxy
 from .._common.typed import ValueCodec
-from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of
 from .feed import Feed
 from .items import Item, describe_key
@@ -23,8 +22,6 @@ from .state import REJECTED, Dicts
 
 #: The maximum number of keys in one query. Commands wait while a node answers it.
 _MAX_KEYS_PER_QUERY: Final = 1000
-#: How often a delete in library format 1 tries to learn whether a contended key existed.
-_DELETE_ATTEMPTS: Final = 5
 #: How often a write of records tries compare-and-swap if it has no unknown fields to keep. It is then sent
 #: unconditionally, so that it cannot starve on a contended key.
 _SWAP_ATTEMPTS: Final = 3
@@ -93,12 +90,13 @@ class DictCalls:
         if len(writes) == 1:
             values, ttls = writes[0]
             if len(values) == 1 and None in values.values():
-                return [await _delete(part, name, *values)]
+                return await part.call(Dicts.write_each, name, values, [1], {})
             return [await part.call(Dicts.write, name, values, {}, ttls)]
         values = {key: data for write in writes for key, data in write.values.items()}
         ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
-        versions = await part.call(Dicts.write_each, name, values, [len(write.values) for write in writes], ttls)
+        sizes = [len(write.values) for write in writes]
+        versions = await part.call_in_active_format(Dicts.write_each, name, values, sizes, ttls)
         return [RETRY_ALONE if version == REJECTED else version for version in versions]
 
     async def _swap(self, at: At, swaps: list[Swap]) -> list[int]:
@@ -107,24 +105,6 @@ class DictCalls:
         versions = {key: version for swap in swaps for key, version in swap.versions.items()}
         ttls = {key: ttl for swap in swaps for key, ttl in swap.write.ttls.items()}
         return [await self.part.within(at[1]).call(Dicts.write, at[0], values, versions, ttls)] * len(swaps)
-
-
-async def _delete(part: PartProxy, name: str, key: str) -> int:
-    """Deletes a key. Returns the version of that change, or 0 if the key does not exist."""
-    try:
-        return (await part.call(Dicts.write_each, name, {key: None}, [1], {}))[0]
-    except Refused as error:
-        if error.code != OLDER_RELEASE:
-            raise
-    for _ in range(_DELETE_ATTEMPTS):
-        if (item := await part.call(Dicts.get, name, key)) is None:
-            return 0
-        try:
-            return await part.call(Dicts.write, name, {key: None}, {key: item.version}, {})
-        except Refused as error:
-            if error.code != "changed":
-                raise
-    return await part.call(Dicts.write, name, {key: None}, {}, {})
 
 
 async def back_off(previous_attempts: int) -> None:

@@ -5,16 +5,15 @@ Every step stores its progress before the next `await`, so a cancelled or failed
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ..._errors import RaftError, Refused
 from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
-from .._common.upgrade import OLDER_RELEASE, suppress_older_release
 from .history import Change
-from .state import Dicts, KeyPage
+from .state import Changes, Dicts, KeyPage
 
 #: The keys in each query of a scan. Commands wait while a node answers it.
 PAGE_KEYS: Final = 2000
@@ -43,8 +42,6 @@ class Feed:
         #: Whether `since` may come from another cluster. A stale read cannot tell that from a node that is behind.
         self._may_be_foreign = bool(since) and not part.caller.is_stale
         self._part = part.within(limit)
-        #: Whether the nodes filter by the prefix. Older releases cannot, so the client does it.
-        self._is_filtered = bool(prefix)
         self._newest = (
             tracker.watch(Dicts.newest_with_prefix, name, prefix) if prefix else tracker.watch(Dicts.newest, name)
         )
@@ -52,33 +49,22 @@ class Feed:
     async def ask[T](self, call: Callable[[], Awaitable[T]]) -> T:
         return await (with_retries(call) if self._retries else call())
 
-    async def _filtered[T](self, call: Callable[[], Awaitable[T]]) -> T:
-        """Makes a call that depends on `_is_filtered`, and repeats it without the filter if the node lacks that."""
-        if self._is_filtered:
-            try:
-                return await call()
-            except Refused as error:
-                if error.code != OLDER_RELEASE:
-                    raise
-            self._is_filtered, self._newest = False, self.tracker.watch(Dicts.newest, self.name)
-        return await call()
-
     async def wait(self) -> None:
         """Waits until there may be changes to read. The first call waits only for the cluster."""
-        newest = await self._filtered(lambda: anext(self._newest))
+        newest = await anext(self._newest)
         self.since, self.is_current = newest if self.since is None else self.since, False
 
     async def read(self) -> list[Change]:
         """Returns the next changes, of which there may be none. Raises `BeginAgain` if some may be missing."""
 
-        def call() -> Awaitable[Any]:
+        def call() -> Awaitable[Changes]:
             assert self.since is not None
-            if self._is_filtered:
+            if self.prefix:
                 return self.tracker.query(Dicts.changes_with_prefix, self.name, self.since, self.prefix)
             return self.tracker.query(Dicts.changes_since, self.name, self.since)
 
         try:
-            reply = await self.ask(partial(self._filtered, call))
+            reply = await self.ask(call)
         except Refused as refused:
             raise BeginAgain(refused.text) if refused.code == "begin_again" else refused from None
         if self.tracker.was_repaired:
@@ -95,17 +81,15 @@ class Feed:
             )
         self._may_be_foreign = False
         self.since, self.is_current = reply.version, not reply.is_full
-        return [change for change in reply.changes if change.key.startswith(self.prefix)]
+        return reply.changes
 
     async def _has_reached(self, version: int) -> bool:
-        """Returns false if later changes may get this version or a lower one. An older release cannot tell."""
-        with suppress_older_release():
-            if version <= await self.ask(partial(self._part.call, Dicts.highest_version, self.name)):
-                return True
-            # No version is lower than the log index of its write.
-            status = await self.ask(self._part.caller.cluster_status)
-            return version <= status.commit_index
-        return True
+        """Returns false if later changes may get this version or a lower one."""
+        if version <= await self.ask(partial(self._part.call, Dicts.highest_version, self.name)):
+            return True
+        # No version is lower than the log index of its write.
+        status = await self.ask(self._part.caller.cluster_status)
+        return version <= status.commit_index
 
 
 class Copy:
@@ -141,10 +125,6 @@ class Copy:
                     feed.is_current = False
             except BeginAgain:
                 self._start_over()
-            except Refused as error:
-                if error.code != OLDER_RELEASE:
-                    raise
-                self._start_over()  # another node has answered
 
     async def _page(self) -> KeyPage:
         feed = self._feed
@@ -152,13 +132,12 @@ class Copy:
         return await feed.ask(call)
 
     async def _begin(self) -> None:
-        feed, page = self._feed, None
-        with suppress_older_release():
-            page = await self._page()
+        feed = self._feed
+        page = await self._page()
         # A whole dict that fits in a page is read again, because `contents` keeps the order of insertion.
-        if page is None or (page.next is None and not feed.prefix):
+        if page.next is None and not feed.prefix:
             items, feed.since = await feed.ask(partial(feed.tracker.query, Dicts.contents, feed.name))
-            self.data = {key: item.data for key, item in items.items() if key.startswith(feed.prefix)}
+            self.data = {key: item.data for key, item in items.items()}
         else:
             self._add(page)
             feed.since = page.version

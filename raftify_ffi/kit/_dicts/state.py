@@ -36,7 +36,6 @@ from ..._replicated.api.parts import (
 )
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
-    CHECKPOINT_FORMAT,
     INLINE_TTL_FORMAT,
     PARTIAL_WRITE_FORMAT,
 )
@@ -562,10 +561,8 @@ class Dicts(Timed):
     @query
     def newest_with_prefix(self, name: str, prefix: str) -> int:
         """Returns the version of the newest change of a key with this prefix, or of the last checkpoint if that is
-        later. Format 1 has no checkpoints, so the query is rejected there.
+        later.
         """
-        if self.raft._format < CHECKPOINT_FORMAT:
-            raise wrong_call("Dicts has no query 'newest_with_prefix' in library format 1")
         if not (checkpoint := self._checkpoint_version):
             return self.newest(name)  # the next change is followed by the first checkpoint
         if self.newest(name) <= checkpoint:

@@ -13,7 +13,6 @@ from .._common.part import PartProxy
 from .._common.renewal import clock
 from .._common.retry import until_closed
 from .._common.tracker import StateTracker
-from .._common.upgrade import suppress_older_release
 from .state import Leases
 
 if TYPE_CHECKING:
@@ -21,8 +20,6 @@ if TYPE_CHECKING:
 
 #: Leases that are held for a shorter time cost no watch.
 _WATCH_DELAY_S: Final = 0.25
-#: The delay before asking again after a node of an older release has rejected the watch.
-_RETRY_DELAY_S: Final = 5.0
 
 
 class BreakWatch:
@@ -56,14 +53,11 @@ class BreakWatch:
         self._watching = spawn(what, until_closed(what, self._watch))
 
     async def _watch(self) -> None:
-        while True:
-            with suppress_older_release():
-                async for index in self._tracker.watch(Leases.latest_break):
-                    if self._tracker.was_replaced or self._replaced_at is None:
-                        self._tracker.reset()
-                        self._replaced_at = clock()
-                        self._renew([*self._granted.values()])
-                    elif index > self._latest:
-                        self._renew([one for one in self._granted.values() if one.token < index])
-                    self._latest = index
-            await asyncio.sleep(_RETRY_DELAY_S)  # meanwhile, renewals still notice
+        async for index in self._tracker.watch(Leases.latest_break):
+            if self._tracker.was_replaced or self._replaced_at is None:
+                self._tracker.reset()
+                self._replaced_at = clock()
+                self._renew([*self._granted.values()])
+            elif index > self._latest:
+                self._renew([one for one in self._granted.values() if one.token < index])
+            self._latest = index

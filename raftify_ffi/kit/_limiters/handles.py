@@ -2,12 +2,11 @@
 
 from typing import Final
 
-from ..._errors import InvalidArgument, Refused
+from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout, seconds
 from .._common.part import PartProxy
 from .._common.runner import BlockingHandle
-from .._common.upgrade import OLDER_RELEASE
 from .._common.values import count_of, text_of
 from .state import MAX_PERMITS, MAX_RATE, MIN_RATE, LimiterInfo, Limits
 from .waiters import Rule, Waiters
@@ -82,12 +81,7 @@ async def limiters_in_use(part: PartProxy, prefix: str, after: str | None, limit
     """Lists the rate limiters in use. Any number of idle ones may lie between them, so it can take several queries."""
     found: list[LimiterInfo] = []
     while len(found) < limit:
-        try:
-            page, after = await part.call(Limits.limit_scan, prefix, after, _LIMITERS_PER_QUERY)
-        except Refused as error:
-            if error.code != OLDER_RELEASE:
-                raise
-            return found + await part.call(Limits.limit_page, prefix, after, limit - len(found))
+        page, after = await part.call(Limits.limit_scan, prefix, after, _LIMITERS_PER_QUERY)
         found += page
         if after is None:
             break

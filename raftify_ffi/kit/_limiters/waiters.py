@@ -8,15 +8,12 @@ Invariants:
 
 import asyncio
 import math
-import time
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
-from weakref import WeakValueDictionary
 
 from ..._calls.batcher import ByName
-from ..._errors import Closed, RaftError, Refused, plain_copy
+from ..._errors import Closed, RaftError, plain_copy
 from ..._ffi.timeouts import Timeout
 from ..._model.background import spawn
 from ..._util.cancel_scope import shielded
@@ -24,14 +21,11 @@ from .._common.errors import NotAcquired
 from .._common.part import PartProxy
 from .._common.releases import RELEASE_WAIT_S, Releases
 from .._common.retry import log_failure
-from .._common.upgrade import OLDER_RELEASE
 from .schedule import Reservation, Schedule, permits_behind
 from .state import Limits
 
 #: Shorter waits are not worth a watch.
 _WATCH_DELAY_S: Final = 0.05
-#: How often waiters that poll check whether the cluster has been upgraded.
-_PROBE_INTERVAL_S: Final = 1.0
 
 
 class Rule(NamedTuple):
@@ -143,9 +137,6 @@ class Waiters:
         self._reserves = ByName(self._reserve, part.caller.abandoned)
         self._cancels = ByName(self._cancel, part.caller.abandoned, beside=self._reserves)
         self._queues: dict[tuple[str, int, asyncio.AbstractEventLoop], _WaitQueue] = {}
-        self._pollers: WeakValueDictionary[tuple[str, asyncio.AbstractEventLoop], asyncio.Lock] = WeakValueDictionary()
-        #: When the cluster last rejected a reservation because of its library format.
-        self._rejected_at = -math.inf
 
     async def close(self) -> None:
         """Ends this event loop's waits with `Closed`, and starts cancelling their reservations."""
@@ -160,11 +151,7 @@ class Waiters:
         try:
             is_admitted = False
             while not is_admitted:
-                try:
-                    is_admitted = await self._reserve_and_wait(rule, count, deadline)
-                except Refused as error:
-                    self._note_older_release(error)
-                    is_admitted = await self._poll(rule, count, deadline)
+                is_admitted = await self._reserve_and_wait(rule, count, deadline)
         except _TooLate as late:
             raise NotAcquired(
                 f"the rate limiter {rule.name} would admit this request in {late.args[0]:g} s, which exceeds the "
@@ -218,35 +205,3 @@ class Waiters:
     async def _cancel(self, queue: tuple[str, int], reservations: list[tuple[int, int]]) -> list[None]:
         await self.part.call(Limits.cancel_permits, *queue, reservations)
         return [None] * len(reservations)
-
-    async def _poll(self, rule: Rule, count: int, deadline: float) -> bool:
-        """Waits in library format 1, which has no reservations. Only the first waiter of an event loop polls.
-
-        Returns False once the cluster accepts reservations, because they would overtake this waiter indefinitely.
-        """
-        loop, part = asyncio.get_running_loop(), self.part.within(rule.limit)
-        turn = self._pollers.setdefault((rule.name, loop), asyncio.Lock())
-        async with turn if deadline == math.inf else nullcontext():  # a timeout must not wait for the others
-            while wait := await part.call(Limits.take, rule.name, rule.rate, rule.burst, count):
-                if loop.time() + wait > deadline:
-                    raise _TooLate(wait)
-                if await self._is_upgraded(rule):
-                    return False
-                await asyncio.sleep(wait)
-        return True
-
-    async def _is_upgraded(self, rule: Rule) -> bool:
-        if time.monotonic() < self._rejected_at + _PROBE_INTERVAL_S:
-            return False
-        try:
-            await self._reserve(rule, [])
-        except Refused as error:
-            self._note_older_release(error)
-            return False
-        return True
-
-    def _note_older_release(self, error: Refused) -> None:
-        """Records that the cluster has no reservations yet. Raises the error if it has another cause."""
-        if error.code != OLDER_RELEASE:
-            raise error
-        self._rejected_at = time.monotonic()

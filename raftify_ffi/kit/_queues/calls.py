@@ -12,7 +12,6 @@ from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.releases import Releases
 from .._common.retry import log_failure
-from .._common.upgrade import suppress_older_release
 from .._common.wait_queue import come_near
 from .job_renewal import JobRenewal
 from .messages import Batch, Delivery, Held, Put, Receipt, Taken, Taker, slot_of
@@ -108,9 +107,7 @@ class QueueCalls:
         was_held = await self._dones.of(queue).ask(_Done(Held(number, token), limit))
         if was_held or not late:
             return was_held
-        with suppress_older_release():
-            return await self.part.within(limit).call(Queues.done_late, queue, number, attempt)
-        return False
+        return await self.part.within(limit).call(Queues.done_late, queue, number, attempt)
 
     async def _put(self, at: tuple[str, Timeout], puts: list[Put]) -> list[int]:
         queue, part = at[0], self.part.within(at[1])
@@ -136,7 +133,7 @@ class QueueCalls:
             if len(jobs) == 1:
                 return [await part.call(Queues.renew, queue, *jobs[0][0], jobs[0][1])]
             # A cluster in library format 1 rejects this command. The renewals are then sent one by one.
-            return await part.call(Queues.renew_jobs, queue, jobs)
+            return await part.call_in_active_format(Queues.renew_jobs, queue, jobs)
 
     async def _done(self, queue: str, done: list[_Done]) -> list[bool]:
         limits = [one.limit for one in done if one.limit is not None]

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from ..._errors import InvalidArgument, Refused
+from ..._errors import InvalidArgument
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout
 from .._common.errors import WrongType
@@ -12,7 +12,6 @@ from .._common.namespace import Namespace
 from .._common.paging import wanted
 from .._common.part import PartProxy
 from .._common.typed import ValueCodec
-from .._common.upgrade import OLDER_RELEASE
 from .._common.values import text_of, time_of, value_of
 from .calls import QueueCalls
 from .consumer import Consumer, list_of
@@ -170,13 +169,7 @@ class Queue[V = Any](Consumer[V]):
 
     async def dead_letters(self, *, after: int = 0, limit: int | None = MAX_PAGE_ITEMS) -> list[Letter]:
         """Returns one page of the dead letters. `after` and `limit` work as in `jobs`."""
-        try:
-            jobs = await self.jobs("dead", after=after, limit=limit)
-        except Refused as error:
-            if error.code != OLDER_RELEASE or after or limit is None:
-                raise
-            found = await self._part.call(Queues.dead_letters, self._name, limit)
-            return [Letter(one.number, self._value_of(one.data), one.taken, one.reason) for one in found]
+        jobs = await self.jobs("dead", after=after, limit=limit)
         return [Letter(job.number, job.value, job.attempts, job.reason) for job in jobs]
 
     def _info_of(self, job: Listed) -> JobInfo:

@@ -9,13 +9,12 @@ from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import PartProxy
-from .._common.upgrade import suppress_older_release
 from .._common.values import text_of, time_of, value_of, written
 from .cron import text_of_times, times_of
 from .listing import by_name
 from .schedule import Times
 from .state import Queues
-from .timers import DAY_S, MAX_PAGE_ITEMS, MIN_INTERVAL_S, Pending, is_pending, pending_of
+from .timers import DAY_S, MAX_PAGE_ITEMS, MIN_INTERVAL_S, Pending
 from .zone_lookup import zone_of
 from .zones import Zone
 
@@ -36,7 +35,7 @@ class TimerInfo(NamedTuple):
     attempts: int
     #: The value of its jobs. Only `Timers.get` returns it.
     value: Any = None
-    #: When a periodic timer is expected to fire next, in UTC. None for other timers, or on a node of an older release.
+    #: When a periodic timer is expected to fire next, in UTC. None for other timers.
     estimated_next: datetime | None = None
 
 
@@ -165,23 +164,16 @@ class Timers:
 
     async def all(self) -> dict[str, str]:
         """Returns the pending timers by name, each with a description of its schedule and queue."""
-        timers = await self._all_pending()
+        timers = await by_name(self._part, Queues.timer_page, self._names)
         return {self._names.local(timer.name): _shown(timer, self._names.local(timer.queue)) for timer in timers}
-
-    async def _all_pending(self) -> list[Pending]:
-        with suppress_older_release():
-            return await by_name(self._part, Queues.timer_page, self._names)
-        found = (await self._part.call(Queues.all_timers)).items()
-        return [pending_of(name, timer) for name, timer in found if self._names.has(name) and is_pending(timer)]
 
     async def _infos_of(self, timers: list[Pending]) -> list[TimerInfo]:
         """Describes the timers, with estimates of when the periodic ones fire next."""
         periodic = [timer.name for timer in timers if timer.seconds]
         dates: dict[str, float | None] = {}
-        with suppress_older_release():
-            for start in range(0, len(periodic), MAX_PAGE_ITEMS):
-                names = periodic[start : start + MAX_PAGE_ITEMS]
-                dates.update(zip(names, await self._part.call(Queues.estimated_firings, names), strict=True))
+        for start in range(0, len(periodic), MAX_PAGE_ITEMS):
+            names = periodic[start : start + MAX_PAGE_ITEMS]
+            dates.update(zip(names, await self._part.call(Queues.estimated_firings, names), strict=True))
         return [self._info_of(timer, dates.get(timer.name)) for timer in timers]
 
     def _info_of(self, timer: Pending, estimate: float | None = None) -> TimerInfo:

@@ -6,8 +6,6 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi import kit
-from support.compat.older_releases import CLI_IN_FORMAT_2
-from support.harness import ProcessCluster, serve
 from support.kit.celery_workers import CeleryCluster, app_for
 from support.polling import TIMEOUT, eventually
 from support.running.cli_runner import raftify_cli
@@ -113,22 +111,3 @@ def test_distant_tasks_wait_in_the_cluster_and_stay_revoked_without_a_worker(tmp
         eventually("the task is discarded", lambda: revoked.state == "REVOKED")
         eventually("only the distant task is left", lambda: counts(url) == (0, 1, 0, 0))
         assert cluster.records("started") == {"kept": 1}
-
-
-@DEEP
-@pytest.mark.prints_traceback("WorkerLostError")
-def test_in_library_format_2_tasks_wait_in_the_worker_and_are_redelivered_without_limit(tmp_path: Path) -> None:
-    (old := tmp_path / "old").mkdir()
-    with (
-        ProcessCluster(old, serve(cli=CLI_IN_FORMAT_2), 1) as nodes,
-        CeleryCluster(tmp_path, 1) as cluster,
-        app_for(url := nodes.url()) as app,
-    ):
-        worker = cluster.worker(url, "prefork", max_redeliveries=0)
-        distant = app.send_task("run", ["distant"], countdown=3600)
-        results = [app.send_task("crash_once", ["crash"]), app.send_task("hold_gil_early", ["early", 0])]
-        assert [result.get(TIMEOUT) for result in results] == ["crash", "early"]
-        worker.wait_for_line(f"[{distant.id}] received")
-        distant.revoke()
-        assert app.control.inspect(timeout=TIMEOUT, limit=1).revoked() == {"celery@worker": [distant.id]}
-        eventually("only the distant task is left", lambda: counts(url) == (0, 0, 1, 0))

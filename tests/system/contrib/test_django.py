@@ -8,7 +8,7 @@ import socket
 import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 from django.conf import settings
@@ -24,7 +24,6 @@ from raftify_ffi.contrib.django import LockError, LockNotOwnedError, RaftifyCach
 from raftify_ffi.contrib.django._patterns import Pattern
 from raftify_ffi.contrib.django.sessions import SessionStore
 from support.client.blocking_clients import no_clients_left, recorded_calls
-from support.compat.older_releases import CLI_IN_FORMAT_2
 from support.harness import ProcessCluster, serve
 from support.locations import PROGRAMS
 from support.polling import TIMEOUT, eventually
@@ -202,27 +201,20 @@ def test_an_outage_can_count_as_a_miss_but_never_for_sessions_and_locks(sessions
         assert cache.get("a") is None
 
 
-@pytest.mark.parametrize("format", [2, 3])
-def test_parallel_saves_of_a_session_are_not_retried_and_undo_no_logout(url, tmp_path, sessions, format):
-    with ExitStack() as stack:
-        if format == 2:
-            url = stack.enter_context(ProcessCluster(tmp_path, serve(cli=CLI_IN_FORMAT_2), 1)).url()
-        sessions(RaftifyCache(url, {}))
-        (first := SessionStore()).create()
-        stores = [SessionStore(first.session_key) for _ in range(16)]
-        for number, store in enumerate(stores):
-            store["number"] = number
-        with recorded_calls() as sent, ThreadPoolExecutor(16) as threads:
-            list(threads.map(SessionStore.save, stores))
-        if format == 3:
-            assert sent == ["replace_key"] * 16
-        else:
-            assert sent.count("write") == 16
-        assert SessionStore(first.session_key)["number"] in range(16)
-        first.delete()
-        with pytest.raises(UpdateError):
-            stores[0].save()
-        assert not first.exists(first.session_key)
+def test_parallel_saves_of_a_session_are_not_retried_and_undo_no_logout(url, sessions):
+    sessions(RaftifyCache(url, {}))
+    (first := SessionStore()).create()
+    stores = [SessionStore(first.session_key) for _ in range(16)]
+    for number, store in enumerate(stores):
+        store["number"] = number
+    with recorded_calls() as sent, ThreadPoolExecutor(16) as threads:
+        list(threads.map(SessionStore.save, stores))
+    assert sent == ["replace_key"] * 16
+    assert SessionStore(first.session_key)["number"] in range(16)
+    first.delete()
+    with pytest.raises(UpdateError):
+        stores[0].save()
+    assert not first.exists(first.session_key)
 
 
 def test_an_alias_with_a_maximum_size_evicts_neither_locks_nor_other_aliases(url):

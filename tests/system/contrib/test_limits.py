@@ -2,7 +2,6 @@
 tests/integrations."""
 
 import asyncio
-import math
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,12 +14,11 @@ from limits.errors import ConfigurationError, StorageError
 from limits.storage import storage_from_string
 
 import raftify_ffi.contrib.limits
-from raftify_ffi import RaftError, connect_blocking
-from raftify_ffi.contrib import _outages, _upgrades
+from raftify_ffi import RaftError
+from raftify_ffi.contrib import _outages
 from support.client.blocking_clients import no_clients_left, recorded_calls
-from support.compat.older_releases import CLI_IN_FORMAT_2
 from support.harness import ProcessCluster, serve
-from support.polling import TIMEOUT, eventually
+from support.polling import TIMEOUT
 
 pytestmark = [pytest.mark.xdist_group("limits"), pytest.mark.hangs_after(600)]
 each_strategy = pytest.mark.parametrize("strategy", sorted(strategies.STRATEGIES))
@@ -193,40 +191,3 @@ def test_a_hit_is_one_command_even_under_contention(url, strategy, scheme):
     with recorded_calls() as sent:
         assert sum(asyncio.run(hit_often())) == 10
     assert (len(sent), len(set(sent))) == (16, 1)
-
-
-def test_hits_in_library_format_2_still_count_after_the_upgrade(tmp_path, monkeypatch):
-    limit = per_decade(12)
-    with ProcessCluster(tmp_path, serve(cli=CLI_IN_FORMAT_2), 1) as nodes:
-        limiters = [
-            limiter_at(scheme + nodes.url(name), name, fail_fast=False)
-            for name in ("moving-window", "sliding-window-counter")
-            for scheme in ("", "async+")
-        ]
-
-        def hit(limiter, cost):
-            result = limiter.hit(limit, cost=cost)
-            return asyncio.run(result) if asyncio.iscoroutine(result) else result
-
-        monkeypatch.setattr(_upgrades, "_RETRY_DELAY_S", math.inf)
-        assert all(hit(limiter, 2) for limiter in limiters)
-        with recorded_calls() as sent:
-            assert [hit(limiter, cost) for cost in (1, 7) for limiter in limiters] == [True] * 4 + [False] * 4
-        assert not any(name.startswith("hit_") for name in sent)
-
-        nodes[1].restart(serve())
-        with connect_blocking(nodes.url()) as client:
-            eventually("the format is raised", lambda: client.status().format.active >= 3)
-        # The first clients keep using the older commands, like 0.2.0 clients.
-        upgraded = [limiter_at(nodes.url(name), name) for name in ("moving-window", "sliding-window-counter")]
-        for old, new in zip(limiters[::2], upgraded):
-            with recorded_calls() as sent:
-                assert [hit(new, 7), hit(new, 2)] == [False, True]
-            assert len(sent) == 2
-            assert [hit(old, 5), hit(old, 3), hit(new, 2), hit(new, 1), hit(old, 1)] == [
-                False,
-                True,
-                False,
-                True,
-                False,
-            ]

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Replicated, kit
+from raftify_ffi import kit
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
@@ -106,25 +106,6 @@ async def test_a_command_shows_who_has_the_locks_and_who_waits(
         await asyncio.to_thread(blocking.close)
         waits.cancel()
         await asyncio.wait([waits])
-
-
-async def test_a_node_that_does_not_know_a_query_yet_is_named_as_older(
-    raft_cluster: RaftClusters, cli: Callable[[Any], Cli]
-) -> None:
-    class Before(Replicated, name="Leases"):
-        claims: dict[str, int]
-
-        def __init__(self) -> None:
-            self.claims = {}
-
-    class Older(Replicated, name="SharedState"):
-        leases: Before
-
-        def __init__(self) -> None:
-            self.leases = Before()
-
-    said = await cli(await raft_cluster(Older, nodes=1)).fails(ExitCode.REJECTED, "locks", "ADDR")
-    assert "runs an older release of raftify_ffi" in said
 
 
 @pytest.mark.parametrize(

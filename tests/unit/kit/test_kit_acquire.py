@@ -5,10 +5,8 @@ import threading
 
 import pytest
 
-from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, kit
-from raftify_ffi._client.client_caller import ClientCaller
+from raftify_ffi import InvalidArgument, RaftServiceClient, kit
 from raftify_ffi._client.loop_thread import ThreadCall
-from raftify_ffi.kit._leases import breaks
 from support.polling import until
 
 
@@ -148,23 +146,6 @@ async def test_a_thread_learns_that_its_lease_was_broken(addr):
                 election.release()
 
     await asyncio.to_thread(program)
-
-
-async def test_holders_hear_of_breaks_once_their_node_is_upgraded(addr, monkeypatch):
-    ask, refusals = ClientCaller.ask, [Refused("Leases has no query 'latest_break'", code="raftify.wrong_call")]
-
-    def ask_after_a_refusal(caller, query, *arguments):
-        if refusals and b"latest_break" in query:
-            raise refusals.pop()
-        return ask(caller, query, *arguments)
-
-    monkeypatch.setattr(ClientCaller, "ask", ask_after_a_refusal)
-    monkeypatch.setattr(breaks, "_RETRY_DELAY_S", 0)
-    async with kit.connect(addr) as shared:
-        lost = asyncio.Event()
-        await shared.lock("a", ttl="10d").acquire(on_lost=lost.set)
-        await shared.break_lock("a")
-        await lost.wait()
 
 
 @pytest.mark.parametrize("prefix", ["", "shop"])

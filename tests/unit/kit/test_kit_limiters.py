@@ -2,12 +2,10 @@
 
 import asyncio
 import random
-from types import SimpleNamespace
 
 import pytest
 
-from raftify_ffi import Closed, InvalidArgument, Refused, Replicated, kit
-from raftify_ffi._replicated.machine import machine
+from raftify_ffi import Closed, InvalidArgument, kit
 from raftify_ffi.kit._limiters import handles
 from raftify_ffi.kit._limiters.schedule import permits_behind
 from support.harness import free_addrs
@@ -153,15 +151,8 @@ def test_a_scan_reads_only_its_own_limits_even_if_they_are_idle(limits):
     assert found == [(["b"], "b"), ([], "d"), (["e"], "e"), ([], None)]
 
 
-@pytest.mark.parametrize("is_older_release", [False, True])
-async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch, is_older_release):
+async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch):
     monkeypatch.setattr(handles, "_LIMITERS_PER_QUERY", 2)
-    if is_older_release:
-        scan = kit.Limits.limit_scan
-        monkeypatch.setattr(
-            handles, "Limits", SimpleNamespace(limit_scan=scan, take=kit.Limits.take, limit_page=kit.Limits.limit_page)
-        )
-        monkeypatch.delattr(kit.Limits, "limit_scan")
     async with kit.connect(cluster.addrs[1]) as shared:
         for name in "abcdefgh":
             await shared.limiter(name, HOURLY if name in "aefh" else 1e6).allows()
@@ -171,26 +162,6 @@ async def test_a_listing_continues_past_idle_limiters(cluster, monkeypatch, is_o
 
         await until(names, lambda found: found == "aefh")
         assert [await names(limit=2), await names(after="a", limit=2), await names(after="h")] == ["ae", "ef", ""]
-
-
-class OwnLimits(kit.Limits):
-    pass
-
-
-class Shop(Replicated):
-    limits: OwnLimits
-
-    def __init__(self) -> None:
-        self.limits = OwnLimits()
-
-
-async def test_a_subclass_of_the_part_falls_back_to_polling_in_format_1(raft_cluster, monkeypatch):
-    monkeypatch.setattr(machine, "NEWEST_FORMAT", 1)
-    async with kit.connect((await raft_cluster(Shop, nodes=1)).addrs[1]).within(None) as shared:
-        await shared.limiter("api", HOURLY).wait()
-        assert not await shared.limiter("api", HOURLY).allows()
-        with pytest.raises(Refused, match="runs an older release"):
-            await shared.limiter("api", HOURLY).reset()
 
 
 @pytest.mark.parametrize("number", [0, 10**9 + 1, 1.0, True, None])

@@ -29,21 +29,20 @@ def simulate(program, *, stall=0, format=3, **network):
 
     faults = (Fault(at=2, kind="pause", client=0, seconds=stall),)
     profile = replace(Profile.draw("Scenario", 0), **{**CALM, **network}, duration=3, limits={}, faults=faults)
-    run(replace(profile, first_format=format, has_older_release=False, upgrade_at=1e6), scenario=Scenario)
+    run(replace(profile, first_format=format, upgrade_at=1e6), scenario=Scenario)
 
 
-@pytest.mark.parametrize("format", [2, 3])
 @pytest.mark.parametrize(("max_stall", "is_kept"), [(None, False), (5, False), (10, True)])
-def test_a_job_outlasts_a_stall_of_up_to_max_stall(max_stall, is_kept, format):
+def test_a_job_outlasts_a_stall_of_up_to_max_stall(max_stall, is_kept):
     async def program(shared):
         queue = shared.queue("mail")
         await queue.put("letter")
         job = await queue.take(lease=1, auto_renew=True, max_stall=max_stall)
         await asyncio.sleep(3)
         assert (job.lost, (await queue.job(job.number)).state) == ((False, "taken") if is_kept else (True, "waiting"))
-        assert await job.done(late=True) is (is_kept or format == 3)
+        assert await job.done(late=True)
 
-    simulate(program, stall=10, format=format)
+    simulate(program, stall=10)
 
 
 def test_a_dropped_job_is_not_renewed_although_its_renewals_overlap():

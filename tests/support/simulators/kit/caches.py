@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from raftify_ffi import QuotaExceeded, Refused
+from raftify_ffi import QuotaExceeded
 from raftify_ffi._model.call_format import split_headroom
 from raftify_ffi._replicated.formats import HEADROOM_FORMAT
 
@@ -207,14 +207,10 @@ class Caches:
 
     async def _configure(self, client: Client) -> None:
         rng = self.random
-        try:
-            if rng.random() < 0.6:
-                await client.shared.dict(rng.choice(CACHES)).set_max_size(rng.choice([None, 700, 1500, 1500, 10**6]))
-            else:
-                await client.shared.set_prefix_quota(rng.choice(PREFIXES), rng.choice([None, 2500, 5000]))
-        except Refused as error:
-            if error.code != "raftify.older_release":
-                raise
+        if rng.random() < 0.6:
+            await client.shared.dict(rng.choice(CACHES)).set_max_size(rng.choice([None, 700, 1500, 1500, 10**6]))
+        else:
+            await client.shared.set_prefix_quota(rng.choice(PREFIXES), rng.choice([None, 2500, 5000]))
 
     async def finish(self) -> None:
         users = [task for client, task in self.users if not client.is_killed]

@@ -22,7 +22,6 @@ from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.classes.alarm_clock import AlarmClock
 from raftify_ffi._node.classes.eviction import evict
 from raftify_ffi._node.classes.unreported_time import UnreportedTime
-from raftify_ffi._replicated.definition.state_id import QUERY_NAME, unwrap_query
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine.host import MachineHost
 from raftify_ffi._replicated.machine.machine import Machine
@@ -287,8 +286,6 @@ class Cluster:
     # ---- queries
 
     def query(self, data: bytes) -> bytes | Refused:
-        if self.profile.has_older_release and self.format == 1 and unwrap_query(data) is not None:
-            return Refused(f"the library has no query {QUERY_NAME!r}", code="raftify.wrong_call").of_the_library()
         try:
             return self.nodes[1].machine.query(data)
         except Refused as refusal:

@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from msgspec import msgpack
 
 from raftify_ffi import PermissionDenied, RaftError, Refused, kit
-from raftify_ffi.kit._common.upgrade import OLDER_RELEASE
 
 from .cluster import Entry, run_now
 from .limits import limit
@@ -315,24 +314,14 @@ class Dicts:
             assert self.model.deletions[key] > deletions, "a delete has reported a key that did not exist"
         assert any(key not in state for state in self.model.states_since(begun_at)), "a delete had no effect"
 
-    @contextmanager
-    def _in_format_2(self) -> Iterator[None]:
-        format = self.world.cluster.format
-        try:
-            yield
-        except Refused as error:
-            if error.code != OLDER_RELEASE or format > 1:
-                raise
-
     async def _increment(self, client: Client, config: kit.Dict) -> None:
-        with self._in_format_2():
-            total = await config.increment(COUNT, ttl=self._ttl())
-            self.model.sums[total] -= 1
-            assert self.model.sums[total] >= 0, "two increments have returned the same sum"
+        total = await config.increment(COUNT, ttl=self._ttl())
+        self.model.sums[total] -= 1
+        assert self.model.sums[total] >= 0, "two increments have returned the same sum"
 
     async def _touch(self, client: Client, config: kit.Dict) -> None:
         key, begun_at = self.random.choice(KEYS), self.world.now
-        with self._in_format_2(), needs_no_space("touch"):
+        with needs_no_space("touch"):
             await config.touch(key, self._ttl())
         left = await config.ttl(key)
         assert any((key in state) == (left is not None) for state in self.model.states_since(begun_at)), "stale TTL"
@@ -340,7 +329,7 @@ class Dicts:
 
     async def _clear(self, client: Client, config: kit.Dict) -> None:
         prefix, begun_at = self.random.choice(PREFIXES), self.world.now
-        with self._in_format_2(), needs_no_space("clear"):
+        with needs_no_space("clear"):
             await config.clear(prefix)
             states = self.model.states_since(begun_at)
             assert not any(all(key in one for one in states) for key in within(prefix, states[0])), "keys have remained"

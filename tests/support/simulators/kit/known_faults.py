@@ -45,7 +45,7 @@ _SAME_CLAIM = "claimed.renewal._was_lost, claimed.renewal._has_expired = claimed
 _REJOIN = 'last[0] = await until_closed(f"rejoining {self._terms.name}", rejoin)'
 _REJOIN_ONCE = "try:\n                last[0] = await rejoin()\n            except Exception:\n                return"
 _GIVE_UP = "[one.renewal.give_up() for one in claims if not error.retryable and error.committed is False]; log_failure("
-_NO_REPLACEMENTS = StateTracker.record, "self._has_result and instance != self._instance", "False"
+_NO_REPLACEMENTS = StateTracker.record, "self._has_result and state.instance != self._instance", "False"
 _NO_REPAIRS = StateTracker.record, "self.was_replaced = self.was_repaired = True", "pass"
 
 

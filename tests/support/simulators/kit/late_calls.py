@@ -101,7 +101,7 @@ class LateJobModel:
         return affected
 
     def check_answer(self, report: str, job: kit.Job, has_succeeded: bool, may_be_late: bool) -> None:
-        """Checks what a handle has returned. `may_be_late` tells whether the cluster accepted late reports all along."""
+        """Checks what a handle has returned. `may_be_late` tells whether the handle could still report late."""
         is_stored, was_held = job.number in self.jobs, (job.number, job.token) in self.confirmed
         is_latest = self.attempts[job.number][-1:] == [job.token]
         if not has_succeeded:
@@ -153,10 +153,8 @@ class LateJobs:
                         raise outcome
 
     async def _report(self, client: Client, job: kit.Job) -> None:
-        is_new_format = self.world.cluster.format >= 3
-        report = self.random.choice(
-            ["done", "late", "late", "fail", "renew", "release", "bury" if is_new_format else "late"]
-        )
+        report = self.random.choice(["done", "late", "late", "fail", "renew", "release", "bury"])
+        may_be_late = True
         is_late, was_settled = report == "late", job._settled
         if report == "release":
             await job.release()
@@ -169,7 +167,7 @@ class LateJobs:
             answer = await job.renew()
         elif (choice := self.random.random()) < 0.6:
             # A worker that has failed or released its job cannot finish it afterwards.
-            answer, is_new_format = await job.done(late=is_late), is_new_format and not was_settled
+            answer, may_be_late = await job.done(late=is_late), not was_settled
         elif choice < 0.9:
             answer = await client.shared.queue(QUEUE).done(job.receipt, late=is_late)
         else:
@@ -178,7 +176,7 @@ class LateJobs:
                 client, lambda shared, _: answers.append(shared.queue(QUEUE).done(job.receipt, late=is_late))
             )
             (answer,) = answers
-        self.model.check_answer(report, job, answer, is_new_format)
+        self.model.check_answer(report, job, answer, may_be_late)
 
     async def finish(self) -> None:
         users = [task for client, task in self.users if not client.is_killed]

@@ -30,8 +30,8 @@ class Limiters:
         self.users: list[tuple[Client, asyncio.Task]] = []
         self.waits = self.requests = 0
         self.was_pruned_early = False
-        #: When the last call was made in library format 1, in which waiters poll.
-        self.polled_at = 0.0
+        #: When a call was last rejected.
+        self.rejected_at = 0.0
         #: The limit's entry and its wait queue after the last command.
         self.limit = self.schedule = None
         world.cluster.observers.append(self._observe)
@@ -49,8 +49,8 @@ class Limiters:
             # After a clock jump, a limit can be pruned as idle while it has waiters. They queue again, as after a reset.
             self.was_pruned_early |= bool(schedule) and not self.schedule and self.world.profile.has("clock")
             return
-        if entry.name == "take" or entry.refusal:
-            self.polled_at = self.world.now
+        if entry.refusal:
+            self.rejected_at = self.world.now
         elif entry.name == "reset_limit":
             self.resets.append(self.world.now)
         elif entry.name == "reserve_permits":
@@ -83,6 +83,7 @@ class Limiters:
             await client.shared.limiter(f"other {self.random.randrange(9)}", 5).allows()
             return
         begun_at, count = self.world.now, self.random.choice([1, 1, 2])
+        has_wait_queue = self.world.cluster.format >= 2
         self.waits += 1
         if self.random.random() < self.reset_chance and not self.world.is_healed:
             # If this waiter gives up, its cancellation arrives after its permits were due, or after a reset.
@@ -91,7 +92,8 @@ class Limiters:
         self.admissions.append(admission := Admission(begun_at, self.world.now, count))
         if not self.world.profile.has("clock"):
             self._check_rate()
-            self._check_order(client, admission)
+            if has_wait_queue:
+                self._check_order(client, admission)
 
     def _check_rate(self) -> None:
         permits = 0
@@ -102,7 +104,7 @@ class Limiters:
                 assert permits <= BURST + max(self.rates) * (self.world.now - start) + 1e-3, "the rate was exceeded"
 
     def _check_order(self, client: Client, admission: Admission) -> None:
-        disturbed = [self.polled_at, *self.resets, *(end + 1 for _, end, _ in client.disruptions)]
+        disturbed = [self.rejected_at, *self.resets, *(end + 1 for _, end, _ in client.disruptions)]
         if max(disturbed) < admission.begun_at and len(self.rates) == 1:
             slack = 6 * self.world.profile.max_latency + 0.1
             for other in self.admissions:

@@ -40,8 +40,6 @@ class Profile:
     restore_chance: float
     max_index_gap: int
     first_format: int
-    #: Whether the nodes run a release without state ids until the library format is raised.
-    has_older_release: bool
     upgrade_at: float
     limits: dict[str, int]
     faults: tuple[Fault, ...]
@@ -79,7 +77,6 @@ class Profile:
             restore_chance=rng.choice([0, 0, 0.01, 0.03]),
             max_index_gap=rng.choice([1, 200]),
             first_format=first_format,
-            has_older_release=first_format == 1 and "repair" not in kinds and rng.random() < 0.5,
             upgrade_at=round(rng.uniform(0, duration), 3),
             limits=limits,
             faults=tuple(faults),

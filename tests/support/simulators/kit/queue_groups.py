@@ -163,16 +163,15 @@ class QueueGroups:
 
     async def _repeat(self, client: Client, step, pause: float, *, until_healed: bool = False) -> None:
         while not (self.world.is_healed if until_healed else self.stop.is_set()):
-            await self.world.attempt(client, self._after_upgrade(step, client))
+            await self.world.attempt(client, self._step(step, client))
             await asyncio.sleep(self.random.uniform(0, pause))
 
-    async def _after_upgrade(self, step, client: Client) -> None:
-        was_upgraded = self.world.cluster.format >= 2
+    async def _step(self, step, client: Client) -> None:
         try:
             with nullcontext() if step in (self._produce, self._operate) else needs_no_space("a worker's call"):
                 await step(client)
         except Refused as error:
-            if error.code != "no_queue" and (was_upgraded or error.code != "raftify.older_release"):
+            if error.code != "no_queue":
                 raise
 
     def _put_options(self) -> dict[str, object]:

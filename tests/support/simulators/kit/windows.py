@@ -6,9 +6,6 @@ from collections import Counter
 
 from msgspec import msgpack
 
-from raftify_ffi import Refused
-from raftify_ffi.kit._common.upgrade import OLDER_RELEASE
-
 from .cluster import EPOCH, Entry
 from .world import Client, World
 
@@ -67,24 +64,19 @@ class Windows:
             assert sum(cost for _, cost in possible) + amount > LIMIT, "a moving window with room has rejected a hit"
 
     async def use(self, client: Client) -> None:
-        windows, format = client.shared.dict(DICT), self.world.cluster.format
+        windows = client.shared.dict(DICT)
         command, amount = self.random.choice([*COMMANDS, *COMMANDS[:2], "write"]), self.random.choice([1, 1, 2, 5])
         period, elapsed = divmod(time.time() / WINDOW_S, 1)
-        try:
-            if command == "write":
-                await windows.set("session", next(self.numbers), ttl=2)
-                return
-            if command == "replace_key":
-                result = await windows.replace("session", next(self.numbers), ttl=2)
-            elif command == "hit_moving_window":
-                result = await windows.hit_moving_window("moving", amount, limit=LIMIT, window=WINDOW_S)
-            else:
-                result = await windows.hit_sliding_window(
-                    f"{period}", amount, limit=LIMIT, previous=f"{period - 1}", weight=1 - elapsed, ttl=2 * WINDOW_S
-                )
-        except Refused as error:
-            if error.code != OLDER_RELEASE or format >= 3:
-                raise
+        if command == "write":
+            await windows.set("session", next(self.numbers), ttl=2)
+            return
+        if command == "replace_key":
+            result = await windows.replace("session", next(self.numbers), ttl=2)
+        elif command == "hit_moving_window":
+            result = await windows.hit_moving_window("moving", amount, limit=LIMIT, window=WINDOW_S)
         else:
-            self.results[client.link, command, result] -= 1
-            assert self.results[client.link, command, result] >= 0, "a call has returned a result that it did not have"
+            result = await windows.hit_sliding_window(
+                f"{period}", amount, limit=LIMIT, previous=f"{period - 1}", weight=1 - elapsed, ttl=2 * WINDOW_S
+            )
+        self.results[client.link, command, result] -= 1
+        assert self.results[client.link, command, result] >= 0, "a call has returned a result that it did not have"

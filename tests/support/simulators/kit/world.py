@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable
 
 from raftify_ffi import InvalidArgument, RaftError, Refused, kit
+from raftify_ffi.kit._common.library_format import OLDER_RELEASE
 
 from .cluster import Cluster
 from .loop import Process, VirtualLoop
@@ -15,6 +16,7 @@ from .snapshots import SlowSnapshot
 
 #: The time within which a cancelled call must end: it may wait one second each for a few releases.
 CANCEL_GRACE_S = 4.0
+FORMAT_WITH_ALL_COMMANDS = 3
 
 
 class Client(Process):
@@ -73,19 +75,22 @@ class World:
     async def attempt(self, client: Client, call) -> None:
         """Runs a coroutine that the simulator may cancel, and that may fail as calls to a cluster do."""
         client.calls.append(task := asyncio.ensure_future(call))
+        format = self.cluster.format
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError:  # the call continues without its caller
-            task.add_done_callback(lambda _: self._check_outcome(client, task))
+            task.add_done_callback(lambda _: self._check_outcome(client, task, format))
             raise
         finally:
             client.calls.remove(task)
-        self._check_outcome(client, task)
+        self._check_outcome(client, task, format)
 
-    def _check_outcome(self, client: Client, task: asyncio.Task) -> None:
+    def _check_outcome(self, client: Client, task: asyncio.Task, format: int) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self.trace("%s gets %r", client.name, error)
+            if isinstance(error, Refused) and error.code == OLDER_RELEASE and format < FORMAT_WITH_ALL_COMMANDS:
+                return
             if not isinstance(error, RaftError) or isinstance(error, (InvalidArgument, Refused)):
                 raise error
 
