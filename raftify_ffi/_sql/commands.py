@@ -8,7 +8,6 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, Refused
-from .errors import NO_QUERY
 from .flags import BATCH_FLAG, SINGLE_CALLER_FLAG
 from .format import COMMAND, MAX_ROW_ID, MIN_INTEGER, VALUE_TYPES, Parameters, RequestHeader, SessionQuery, Value
 
@@ -93,7 +92,7 @@ def write_command(statements: Iterable[tuple[Any, Iterable[Any]]]) -> bytes:
     return _encoded([[_sql(sql), *map(_parameters, rows)] for sql, rows in statements])
 
 
-#: The flags, encoded as statements. Only `BATCH_FLAG` has a row of parameters, because older nodes must run it.
+#: The flags, encoded as statements. Only `BATCH_FLAG` has a row of parameters, because it must run.
 _BATCH_FLAG_BYTES: Final = msgpack.encode([BATCH_FLAG, []])
 _SINGLE_CALLER_BYTES: Final = msgpack.encode([SINGLE_CALLER_FLAG])
 _PAIR_START: Final = b"\x92" + _SINGLE_CALLER_BYTES
@@ -199,7 +198,8 @@ def check_parameters(row: Any) -> None:
 
 def _malformed_query(error: Exception) -> Refused:
     return Refused(
-        f"{NO_QUERY} ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql", code="sqlite3.ProgrammingError"
+        f"that is no query for an SqliteStore ({error}); use SqliteStore.on(…).query(…), or raftify_cli sql",
+        code="sqlite3.ProgrammingError",
     )
 
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from .._errors import RaftError, RaftTimeout, Refused
 
-#: The error code for a command that an older leader logged after format 2 was activated. It is safe to retry.
+#: The error code for a command that was logged without the leader's checks, although its format needs them. It is safe to retry.
 NOT_PREPARED: Final = "raftify.sql_not_prepared"
 #: The error code for a query that tries to write.
 QUERY_WRITES: Final = "raftify.sql_changes"
@@ -18,8 +18,6 @@ QUERY_WRITES: Final = "raftify.sql_changes"
 CURSOR_LOST: Final = "raftify.sql_cursor_lost"
 #: The error code for a query that the node has sent back instead of letting it wait. The client retries it.
 NODE_BUSY: Final = "raftify.sql_node_busy"
-#: How the refusal of a malformed query begins, in older releases too.
-NO_QUERY: Final = "that is no query for an SqliteStore"
 
 FENCED: Final = "the write was rejected, because another process has taken over this connection's lock"
 
@@ -60,7 +58,7 @@ _LEADER_CHANGED: Final = _Sentence(f"{_BECAUSE} the leader changed;", f" {_RUN_A
 #: How each reason travels. A message is parsed as the first reason that matches.
 _SENTENCES: Final = {
     Rollback.LEADER_CHANGED: _LEADER_CHANGED,
-    # Older clients begin again only after a sentence that they know.
+    # Clients do the same for these three.
     Rollback.ASK_AGAIN: _LEADER_CHANGED,
     Rollback.REOPENED: _LEADER_CHANGED,
     Rollback.COMMIT_NOT_LOGGED: _Sentence(f"{_BECAUSE} its commit did not reach the log;", f" {_RUN_AGAIN}"),
@@ -145,11 +143,6 @@ def is_locked(error: BaseException) -> bool:
 
 def is_fenced(error: BaseException) -> bool:
     return str(error) == FENCED
-
-
-def is_unknown_query(error: BaseException) -> bool:
-    """Returns whether a node could not decode a query, for example because it runs an older release."""
-    return str(error).startswith(NO_QUERY)
 
 
 def _is_leaders_refusal(error: BaseException) -> bool:

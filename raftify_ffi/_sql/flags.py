@@ -1,6 +1,6 @@
 """The flags that clients pass to nodes as special SQL text, because the first messages had no field for them.
 
-Older peers and old log entries depend on the exact text, so never change one. Do not add any: a new option belongs in
+Peers and old log entries depend on the exact text, so never change one. Do not add any: a new option belongs in
 a field of a message (`format.py`). `sqlite/src/sql/command.rs` recognises the same flags.
 """
 
@@ -9,7 +9,7 @@ from typing import Final
 #: The first statement of a command from one caller. It never runs. It asks for answers that include `lastrowid`.
 SINGLE_CALLER_FLAG: Final = "--2"
 
-#: `PREVENTS_BATCHING` as older clients send it. It also matches indexes, such as one `ON price_changes (item)`.
+#: `PREVENTS_BATCHING` as old log entries have it. It also matches indexes, such as one `ON price_changes (item)`.
 OLD_PREVENTS_BATCHING: Final = (
     "sql LIKE '%deferred%' OR sql LIKE '%last_insert_rowid%'"
     " OR sql LIKE CASE type WHEN 'table' THEN '%(%changes%(%' ELSE '%changes%(%' END"
@@ -21,8 +21,7 @@ PREVENTS_BATCHING: Final = f"type != 'index' AND ({OLD_PREVENTS_BATCHING})"
 #: The first statement of a command that batches several callers. It also asks for `lastrowid`. It fails on purpose if
 #: the schema prevents batching, because commands may not call `sqlite_source_id()`.
 BATCH_FLAG: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {PREVENTS_BATCHING}"
-#: `BATCH_FLAG` as older clients send it. Never send this text: older nodes answer it from a cache that can be stale,
-#: while they execute any other.
+#: `BATCH_FLAG` as old log entries have it. Never send this text: format 1 answers it from a cache that can be stale.
 OLD_BATCH_FLAG: Final = f"SELECT sqlite_source_id(name) AS alone FROM sqlite_master WHERE {OLD_PREVENTS_BATCHING}"
 
 #: If a statement starts with this comment, the nodes append a NUL and the declared type to the name of each column.

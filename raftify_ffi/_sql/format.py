@@ -9,15 +9,15 @@ must stay readable forever.
 
 Parameters are an array, or a map if they are named. The first statement of a command is a flag (`flags.py`), which says
 whether it comes from one caller or batches several. In library format 2, each answer to such a command has `lastrowid`
-as a fourth item. Older clients get three items.
+as a fourth item. A command without a flag, as in old logs, gets three.
 
 In format 2, the log holds an `Entry` in place of the command, and interactive transactions send a `Request`. A
 connection's query is a `SessionQuery`, and another query cancels SQL by its id. All of these start with a byte that
 MessagePack never uses.
 
 A `Request` or `SessionQuery` with a `RequestHeader` accepts its result in batches. Each batch is an answer with some of
-the rows. All but the last follow a `BatchHeader`, so a small result looks the same as from an older node, which ignores
-the header. Headers are maps, and readers skip the fields that they do not know.
+the rows. All but the last follow a `BatchHeader`, so a small result looks the same as from a node that
+replicates statements, which ignores the header. Headers are maps, and readers skip the fields that they do not know.
 
 If a transaction's `Begin` has `total_changes`, the leader puts `Counters` before the last batch of each result, and in the
 `data` of each error of a statement.
@@ -63,8 +63,6 @@ ID_BYTES: Final = 16
 #: Starts the reply to a `BEGIN` that has asked for a token. The token and the answer follow.
 TOKEN_PREFIX: Final = b"\xc1K"
 TOKEN_BYTES: Final = 8
-#: The longest interval at which the client of an open transaction tells the leader that it is alive, in any release.
-MAX_HEARTBEAT_INTERVAL_S: Final = 1.0
 #: On a slow link, a statement or a result of this size can hold up the heartbeats behind it.
 LARGE_MESSAGE_BYTES: Final = 32 << 10
 
@@ -103,14 +101,14 @@ class Entry(msgspec.Struct, array_like=True):
     is_interactive: bool = False
     #: The value of `last_insert_rowid()` at its start.
     last_row_id: int = 0
-    #: Whether the leader's own statements left `changes()` and `last_insert_rowid()` intact. Release 0.2.0 neither
-    #: writes nor reads this field.
+    #: Whether the leader's own statements left `changes()` and `last_insert_rowid()` intact. Old entries lack
+    #: this field.
     keeps_counters: bool = False
 
 
 class Action(enum.IntEnum):
     #: Takes the write lock, and may carry the first command. The answer is `NO_RESULTS` if the leader has not run that
-    #: command. A leader of release 0.2.0 never runs it.
+    #: command.
     BEGIN = 1
     RUN = 2
     COMMIT = 3
@@ -128,9 +126,9 @@ class Begin(msgspec.Struct, array_like=True):
     last_row_id: Annotated[int, msgspec.Meta(ge=MIN_INTEGER, le=MAX_ROW_ID)] = 0
     #: The log index of the state that it has already read. It cannot begin if the data has changed since.
     read_index: int | None = None
-    #: The host and the process id of the client. Release 0.2.0 neither writes nor reads this field.
+    #: The host and the process id of the client.
     client: str = ""
-    #: Where `total_changes()` starts. It also asks for `Counters`. Releases up to 0.3.0 neither write nor read it.
+    #: Where `total_changes()` starts. It also asks for `Counters`.
     total_changes: Annotated[int, msgspec.Meta(ge=MIN_INTEGER, le=MAX_ROW_ID)] | None = None
 
 
@@ -162,7 +160,7 @@ class Termination(msgspec.Struct):
 
 
 class RequestHeader(msgspec.Struct, omit_defaults=True):
-    """The options of a request, such as how to send its result. Releases up to 0.3.0 neither write nor read it."""
+    """The options of a request, such as how to send its result."""
 
     #: A node sends no more than `BATCH_BYTES`, whatever this asks for.
     batch_bytes: Annotated[int, msgspec.Meta(ge=1)]
@@ -223,14 +221,14 @@ class Request(msgspec.Struct, array_like=True):
     command: bytes
     begin: Begin | None = None
     #: What the reply to `BEGIN` contained, as proof that the client has received it. An empty token in `BEGIN` asks for
-    #: one. Release 0.2.0 neither writes nor reads this field.
+    #: one.
     token: bytes | None = None
     header: RequestHeader | None = None
 
     @property
     def is_autocommit(self) -> bool:
         """Whether it begins, runs and commits a transaction. A leader rejects that rather than wait for the lock or for
-        slow SQL. Release 0.2.0 rejects it as the commit of an unknown transaction."""
+        slow SQL."""
         return self.action is Action.COMMIT and self.begin is not None
 
 

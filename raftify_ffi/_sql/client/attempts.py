@@ -216,7 +216,6 @@ class Attempt:
                     if after is None:
                         break
                     on_batch(answer)
-                    # It is a statement without SQL, so that a leader of an older release reports the lost transaction.
                     command, header, left = b"", RequestHeader(BATCH_BYTES, after), remaining(limit, started)
                     self._requests += 1
         except (Exception, asyncio.CancelledError) as error:

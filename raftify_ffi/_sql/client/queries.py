@@ -15,8 +15,8 @@ from ..._ffi.timeouts import remaining
 from ..._model.quota import format_size
 from ..._model.wrong_cluster import check_cluster_kind
 from ..._util.backoff import FULL_JITTER, Backoff, jittered
-from ..commands import read_parameters, read_query, write_query, write_session_query
-from ..errors import CURSOR_LOST, NODE_BUSY, is_unknown_query
+from ..commands import write_session_query
+from ..errors import CURSOR_LOST, NODE_BUSY
 from ..format import ID_BYTES, BatchHeader, Fetch, read_rows, split_batch, write_fetch
 from .attempts import RETRY_DELAY_S, request_header, start_cancel
 from .results import Result, Spool
@@ -37,10 +37,7 @@ async def run_query(
         last = await transfer.receive(query)
     except Refused as refusal:
         check_cluster_kind(query, refusal)
-        if not is_unknown_query(refusal):
-            raise
-        # Release 0.1.0 knows only plain queries. The parameters may have been an iterator.
-        last = await transfer.receive(write_query(sql, read_parameters(read_query(query)), limit))
+        raise
     return transfer.spool.result(read_rows(last), read_rows)
 
 
@@ -127,7 +124,7 @@ class QueryTransfer:
         try:
             return await self._caller.ask_stale(write_fetch(Fetch(self._id, limit, request_header(after))), limit)
         except Refused as error:
-            if error.code == CURSOR_LOST or is_unknown_query(error):  # the node may run an older release
+            if error.code == CURSOR_LOST:
                 return None
             raise
 

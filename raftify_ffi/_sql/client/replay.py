@@ -55,7 +55,8 @@ class Journal:
         self._size = 0
         #: Why the transaction cannot be replayed, or an empty string.
         self._obstacle = ""
-        #: The counters after the latest command, and `total_changes` after each. An older leader reports none.
+        #: The counters after the latest command, and `total_changes` after each. A leader that replicates statements
+        #: reports none.
         self.counters: Counters | None = None
         self._totals: list[int | None] = []
         #: Whether the application has read `total_changes`. Only then must triggers change as many rows in a replay.

@@ -23,7 +23,7 @@ from ..._model.credentials import Credentials
 from ..._util.cancel_scope import Interrupter
 from ..commands import write_command, write_query, write_session_query, write_statement
 from ..controls import Savepoints
-from ..errors import failed_statement, is_unknown_query, mark_retryable, may_replay, sql_error
+from ..errors import failed_statement, mark_retryable, may_replay, sql_error
 from ..format import (
     ID_BYTES,
     Action,
@@ -333,14 +333,9 @@ class Session:
             await cancel_sql(self._caller, id)
             raise
         except Refused as error:
-            if not is_unknown_query(error):
-                error.committed = False
-                mark_retryable(error)
-                raise
-            # The node runs an older release.
-            if self.in_transaction:
-                return await self._run(sql, [parameters], classify(sql))
-            return await self.db.query(sql, parameters, timeout=timeout)
+            error.committed = False
+            mark_retryable(error)
+            raise
         if not self.in_transaction:
             return transfer.spool.result(read_rows(last), read_rows)
         found, index = read_indexed_rows(last)

@@ -3,11 +3,9 @@
 import os
 
 from ..._calls.caller import Caller
-from ..errors import sql_error
 from ..format import (
     BATCH_BYTES,
     ID_BYTES,
-    NO_RESULTS,
     Action,
     RequestHeader,
     Termination,
@@ -22,13 +20,7 @@ async def terminate(caller: Caller, name: str, timeout: float) -> str:
     Raises:
         Refused: That transaction does not hold the write lock.
     """
-    # A leader of an older release sees only the rollback of an unknown transaction, which has no effect.
     header = RequestHeader(BATCH_BYTES, termination=Termination(name, this_process()))
     request = write_request(os.urandom(ID_BYTES), 0, Action.ROLLBACK, header=header)
     reply = await caller.propose(request, timeout, in_session=False)
-    if reply == NO_RESULTS:
-        raise sql_error(
-            "the leader runs a release that cannot end a transaction; upgrade it, or stop the transaction's process",
-            "NotSupportedError",
-        )
     return reply.decode()

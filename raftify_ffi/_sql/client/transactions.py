@@ -22,8 +22,7 @@ from ..._client.blocking import BlockingClient, threads_of
 from ..._errors import InvalidArgument, RaftError, Refused, plain_copy
 from ..._ffi.timeouts import DEFAULT, Timeout, milliseconds, remaining
 from ..._model.background import spawn
-from ..commands import read_texts, write_command, write_statement
-from ..controls import check_in_transaction
+from ..commands import write_command, write_statement
 from ..errors import FENCED, may_replay, sql_error
 from ..format import NO_RESULTS, Action, Begin, Counters, Parameters, Rows, counters_in, read_answers
 from .attempts import RETRY_DELAY_S, Attempt, transaction_ended
@@ -151,11 +150,6 @@ class SqlTransaction:
         return error
 
     async def _run(self, command: bytes, timeout: Timeout) -> list[Rows]:
-        try:  # reject what the leader would, because older releases ignore some spellings of `COMMIT`
-            check_in_transaction(read_texts(command) if self._active else [], self._options.foreign_keys)
-        except Refused as error:
-            error.committed, error.data = False, {**(error.data or {}), "in_transaction": True}
-            raise
         return [await in_memory(one) for one in await self._send_in_turn(Action.RUN, command, timeout)]
 
     async def _abort(self) -> None:

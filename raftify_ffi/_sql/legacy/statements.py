@@ -194,7 +194,7 @@ class Statements:
                 self._end_call()
             elif not logged and self._db.total_changes != changes:
                 raise LeftChanges("the statement looks like a read, but it writes", code="sqlite3.NotSupportedError")
-        if not self._is_interactive and first not in (SINGLE_CALLER_FLAG, BATCH_FLAG):  # an older client
+        if not self._is_interactive and first not in (SINGLE_CALLER_FLAG, BATCH_FLAG):  # as in old log entries
             result = msgpack.encode([answer[:3] for answer in answers])
         else:
             result = msgpack.encode(answers)

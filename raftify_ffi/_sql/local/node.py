@@ -20,7 +20,7 @@ from ..._model.url import ClusterUrl
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread, tell
 from ..commands import BARRIER_QUERY
-from ..errors import is_unknown_query, sql_error
+from ..errors import sql_error
 from ..format import BarrierReply, FileDescription, read_barrier_reply
 from ..node.pages.barriers import host_id
 from .readers import ReaderPool
@@ -134,11 +134,11 @@ class LocalNode:
         except Refused as error:
             if error.code == "raftify.wrong_call":
                 raise self._wrong_setup("it has no SQL database; name a member of this cluster") from None
-            if not is_unknown_query(error):
-                raise
-            reply = None
+            raise
         if reply is None:
-            raise sql_error("it runs an older release, or still replicates statements; upgrade all members")
+            raise sql_error(
+                "it still replicates statements; `raftify_cli status` shows what blocks the switch to pages"
+            )
         return reply
 
     async def _checked_readers(self, own: Status, description: bytes, limit: float) -> ReaderPool:

@@ -14,8 +14,8 @@ from typing import Final, Protocol
 from ..._capacity.plan import DiskPlan, MemoryPlan
 from ..._errors import InvalidConfig, Refused
 from ..._util.threads import start_daemon
-from ..format import MAX_HEARTBEAT_INTERVAL_S
 
+_MIN_HEARTBEAT_TIMEOUT_S: Final = 3.0
 _POLL_INTERVAL_S: Final = 0.01
 #: The watchdog thread exits after this many polls with nothing to watch.
 _MAX_IDLE_POLLS: Final = 20
@@ -75,7 +75,7 @@ class WriteLimits:
     @cached_property
     def heartbeat_timeout(self) -> float:
         """How many seconds a transaction keeps a contended write lock without any sign of life from its client."""
-        return max(self.idle_timeout / 3, 3 * MAX_HEARTBEAT_INTERVAL_S)
+        return max(self.idle_timeout / 3, _MIN_HEARTBEAT_TIMEOUT_S)
 
     @cached_property
     def max_value_bytes(self) -> int:

@@ -25,8 +25,6 @@ class OpenTransaction:
     heartbeat_deadline: float = math.inf
     #: Whether it has waited for the lock, and its client has sent nothing since.
     owes_sign_of_life: bool = False
-    #: Clients before release 0.4.0 send a heartbeat only once a second.
-    has_frequent_heartbeats: bool = True
     #: The number of its last request, and the verdict for a retry of it.
     number: int = 1
     verdict: Verdict = DONE

@@ -28,7 +28,7 @@ def _name_of(id: bytes) -> str:
 
 
 def _shown(client: str) -> str:
-    return escape(client[:_MAX_CLIENT_CHARS]) or "an older client"
+    return escape(client[:_MAX_CLIENT_CHARS])
 
 
 class LockMonitor:

@@ -216,7 +216,7 @@ class Queries:
         @contextlib.asynccontextmanager
         async def using(threads: ThreadTurns) -> AsyncIterator[None]:
             nonlocal is_cancelled
-            # The clients of older releases send no header, and do not retry.
+            # A plain query, such as that of a watch, has no header, and is not retried.
             if query.header and threads.locked():
                 await self._backlog.acquire(threads, ticket)
             else:

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..errors import Rollback
-from ..format import MAX_HEARTBEAT_INTERVAL_S, Action, Request
+from ..format import Action, Request
 from .limits import WriteLimits
 from .lock_holder import OpenTransaction
 from .recent import Recent
@@ -91,7 +91,7 @@ class WriteLock[T: OpenTransaction]:
         self.reserved_until: float | None = None
         #: Why recent transactions were rolled back, by id.
         self._ended: Recent[bytes, Rollback] = Recent(_MAX_ENDED_TRANSACTIONS)
-        #: The waiting transactions whose clients can ask again. Clients of release 0.2.0 cannot.
+        #: The transactions that wait for the lock.
         self._waiters: Recent[bytes, None] = Recent(_MAX_WAITERS)
         self._slow_clients = SlowClients(max_allowance=limits.write_timeout)
         self._total_held_seconds = 0.0
@@ -193,7 +193,7 @@ class WriteLock[T: OpenTransaction]:
         else:
             return now
 
-        poll_at = max(free_at - self._grace(), now + _POLL_INTERVAL_S)
+        poll_at = max(free_at - _GRACE_S, now + _POLL_INTERVAL_S)
         return min(free_at, poll_at, self._first_timeout)
 
     # ---- writers that want the lock ----------------------------------------------------------------------------------
@@ -218,7 +218,7 @@ class WriteLock[T: OpenTransaction]:
 
         self._is_batch_closed |= self._has_logged
         decision = self._admit(Decision.BEGIN, deadline, now)
-        if decision is Decision.WAIT and request.begin is not None and request.begin.client:
+        if decision is Decision.WAIT:
             self._waiters.put(request.id, None)
         return decision
 
@@ -244,10 +244,9 @@ class WriteLock[T: OpenTransaction]:
         """Gives the lock to the transaction that the leader has begun after `Decision.BEGIN`."""
         assert self.holder is None
         transaction.began = now
-        transaction.has_frequent_heartbeats = request.header is not None
 
         if request.id in self._waiters and not self._slow_clients.was_late(transaction.options.client, now):
-            transaction.owes_sign_of_life = transaction.has_frequent_heartbeats
+            transaction.owes_sign_of_life = True
 
         self._ended.pop(request.id, None)  # it begins again if its first statement has failed
         self.holder = transaction
@@ -267,7 +266,7 @@ class WriteLock[T: OpenTransaction]:
             self.release(Rollback.REQUESTED, now)
             return Decision.ACKNOWLEDGE
 
-        # Older clients have no token, so only a gap in their numbers reveals a reopened transaction.
+        # Another token, or a gap in the numbers, reveals a reopened transaction.
         has_other_token = bool(request.token) and request.token != holder.token
         if has_other_token or request.number > holder.number + 1:
             self.release(Rollback.REOPENED, now)
@@ -330,9 +329,4 @@ class WriteLock[T: OpenTransaction]:
     def _postponed(self, deadline: float, now: float) -> float:
         # Each gap counts a little, so that a leader that keeps stalling still frees the lock.
         left = deadline - self._active_at - _MAX_GAP_S
-        return max(deadline, now + min(left, self._grace())) if left > 0 else deadline
-
-    def _grace(self) -> float:
-        if self.holder is None or self.holder.has_frequent_heartbeats:
-            return _GRACE_S
-        return _GRACE_S + MAX_HEARTBEAT_INTERVAL_S
+        return max(deadline, now + min(left, _GRACE_S)) if left > 0 else deadline

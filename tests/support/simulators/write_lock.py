@@ -191,13 +191,12 @@ class Client:
         choose = history.random.choice
         self._history = history
         self._name = name
-        self._release = choose([(0, 2), (0, 3), (0, 5), (0, 5), (0, 5)])
         self._kind = choose(["plain", "autocommit", "locking write", *["transaction"] * 5])
         self._fate = choose(["dies", "cancels", "idles", *["finishes"] * 5])
         self._timeout = choose([1, 5, None])
         self._latency = choose([0.001, 0.02, 0.15])
-        #: How long its first statement blocks the link. A leader cannot recognise a client of 0.2.0.
-        self._upload_s = choose([0, 0, 0, 0, 1.6, 5, 12]) if self._release > (0, 2) else 0
+        #: How long its first statement blocks the link.
+        self._upload_s = choose([0, 0, 0, 0, 1.6, 5, 12])
         self._link_free_at = 0.0
         self._attempts = itertools.count()
         self._id = b""
@@ -216,7 +215,7 @@ class Client:
             self._begin()
 
     def _request(self, number, action, command=b"", begin=None, is_replay=False):
-        header = RequestHeader(1, is_replay=is_replay) if self._release >= (0, 4) else None
+        header = RequestHeader(1, is_replay=is_replay)
         return Request(self._id, number, action, command, begin, None, header)
 
     def _later(self, delay, event, id=None):
@@ -265,14 +264,13 @@ class Client:
     def _begin(self, is_replay=False):
         self._attempt = next(self._attempts)
         self._id = f"{self._name}, attempt {self._attempt}".encode()
-        options = Begin(client=self._name if self._release > (0, 2) else "")
+        options = Begin(client=self._name)
         self._send(self._request(1, Action.BEGIN, b"", options, is_replay), self._begun, self._timeout)
 
     def _begun(self, outcome):
         if outcome is Decision.REJECT_LOCKED:
             self._finish()
         elif isinstance(outcome, Rollback):
-            assert self._release > (0, 2), "this client cannot ask again"
             self._begin()
         elif self._kind == "locking write":
             self._send(self._request(2, Action.WRITE), self._finish)
@@ -282,8 +280,7 @@ class Client:
 
     def _keep_alive(self, outcome):
         if outcome is Decision.ACKNOWLEDGE:
-            interval = 0.15 if self._release >= (0, 4) else 1.0
-            self._later(interval, partial(self._send, self._request(0, Action.HEARTBEAT), self._keep_alive))
+            self._later(0.15, partial(self._send, self._request(0, Action.HEARTBEAT), self._keep_alive))
 
     def _ran(self, outcome):
         if isinstance(outcome, Rollback):

@@ -1,4 +1,4 @@
-"""Clients and nodes of earlier releases recognise a rollback by its text."""
+"""Clients, including those of the previous release, recognise a rollback by its text."""
 
 import pytest
 

@@ -72,7 +72,6 @@ async def test_a_transaction_named_immediate_takes_no_lock(tmp_path: Path) -> No
 async def test_a_node_rejects_each_spelling_in_a_transaction(
     tmp_path: Path, request: pytest.FixtureRequest, engine: str
 ) -> None:
-    """Older clients send the spellings that they do not know."""
     if engine == "statements":
         request.getfixturevalue("sql_statements")
     spell = Spellings(random.Random(0))

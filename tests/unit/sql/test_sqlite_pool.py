@@ -180,7 +180,7 @@ async def test_requests_do_not_expand_in_python(node: Node) -> None:
         tracemalloc.stop()
 
 
-async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_of_an_older_client(
+async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_without_a_header(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(backlog, "_MAX_KEPT_QUERIES", 1)
@@ -192,11 +192,11 @@ async def test_a_stalled_transfer_sends_back_the_newest_queries_but_none_of_an_o
 
         assert split_batch(await ask(f"{NUMBERS.format(9)} SELECT i FROM n", RequestHeader(1)))[0]
         threads = db.methods.opened.queries._threads = ThreadTurns(0)
-        kept, older, newest = (ask("SELECT 1", header) for header in (RequestHeader(MIB), None, RequestHeader(MIB)))
+        kept, plain, newest = (ask("SELECT 1", header) for header in (RequestHeader(MIB), None, RequestHeader(MIB)))
         with pytest.raises(Refused) as caught:
             await newest
         threads.release(NO_DEADLINE, 0.0)
-        assert caught.value.code == NODE_BUSY and await kept == await older
+        assert caught.value.code == NODE_BUSY and await kept == await plain
 
 
 @pytest.mark.parametrize(

@@ -146,7 +146,7 @@ async def test_a_session_counts_rows_itself_if_the_leader_reports_no_counters(si
     session = session_of(site.client)
     begin = site.leader._begin
     await session.execute("INSERT INTO t VALUES (2, 0)", begins=True)
-    site.leader._begin = lambda id, options: begin(id, replace(options, total_changes=None))  # as release 0.3.0
+    site.leader._begin = lambda id, options: begin(id, replace(options, total_changes=None))  # as with statements
     await site.lose()
     await session.execute("INSERT INTO t VALUES (3, 0), (4, 0)")
     await session.commit()

@@ -176,13 +176,11 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
         leader, session = raft.store._node.opened.leader, session_of(raft)
 
         def begin(name, client="lost"):
-            header = attempts.request_header() if client else None
-            request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", header)
+            request = write_request(name, 1, Action.BEGIN, b"", Begin(client=client), b"", attempts.request_header())
             return asyncio.ensure_future(raft.propose(request, timeout=TIMEOUT))
 
         await begin(b"holder")
         dead = [begin(b"%d" % number, f"process {number % 2} on lost") for number in range(4)]
-        old = begin(b"release 0.2.0", "")
         await until(lambda: len(leader._lock._waiters) == 4)
         healthy = asyncio.create_task(session.execute("CREATE TABLE t (v)"))
         await until(lambda: len(leader._lock._waiters) == 5)
@@ -191,8 +189,6 @@ async def test_the_waiters_of_a_lost_host_do_not_each_get_the_lock(tmp_path, mon
             dead.append(begin(b"late"))
         else:
             await raft.propose(write_request(b"holder", 0, Action.ROLLBACK))
-        await old
-        await raft.propose(write_request(b"release 0.2.0", 0, Action.ROLLBACK))
         await healthy
         outcomes = await asyncio.gather(*dead, return_exceptions=True)
         assert [isinstance(one, Refused) for one in outcomes[:4]] == [holder_dies, True, True, True]
