@@ -78,5 +78,4 @@ class Retries:
             return False
         if isinstance(error, StorageError):
             return not error.retryable
-        is_too_old = "does not support continuous backup" in str(error)
-        return is_too_old or isinstance(error, (PermissionDenied, TlsError, InvalidArgument))
+        return isinstance(error, (PermissionDenied, TlsError, InvalidArgument))

@@ -44,7 +44,7 @@ class PeerStatus:
     #: Why the two nodes reject each other, and how to fix it. None if they are connected, or merely cannot reach each
     #: other.
     refused: str | None = None
-    #: The release of this package that the member runs. None if it has not connected yet, or is too old to report it.
+    #: The release of this package that the member runs. None if it has not connected yet.
     release: str | None = None
     #: Why this node cannot connect to the member, such as a name that does not resolve. None if the
     #: member is connected or `refused`, or if nothing listens at its address, as when it is stopped.
@@ -196,7 +196,7 @@ class Status:
     #: The versions of Python, or the other languages, that run the members' stores. None if this node knows of no
     #: difference between them.
     languages: str | None = None
-    #: Seconds since the node started. None if it is not running, or runs an older release.
+    #: Seconds since the node started. None if it is not running.
     uptime: float | None = None
     #: The library format. None if no member is known to support a format above 1.
     format: LibraryFormat | None = None
@@ -208,27 +208,27 @@ class Status:
     repair: RepairStatus | None = None
     #: The size of the state and its quota. None if the store reports no size.
     quota: QuotaStatus | None = None
-    #: The release of this package that the node runs. None if it is not running, or is too old to report it.
+    #: The release of this package that the node runs. None if it is not running.
     release: str | None = None
     #: When the node's certificate chain expires, as a Unix time. None without certificate files.
     certificate_expires: int | None = None
-    #: When the warnings about `certificate_expires` begin. None without them, or if the node is too old to report it.
+    #: When the warnings about `certificate_expires` begin. None without them.
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
     #: For a class, it lists the warnings about its code.
     store_notice: str | None = None
-    #: The results that clients have not read yet. None if the node is not running, or is too old to report them.
+    #: The results that clients have not read yet. None if the node is not running.
     replies: ReplyStatus | None = None
     #: Why this node keeps its SQL cluster from switching to pages, and how to fix that.
     switch_blocker: str | None = None
-    #: The node's disk space. None if the node is not running, or is too old to report it.
+    #: The node's disk space. None if the node is not running.
     disk: DiskStatus | None = None
-    #: How the node shares out its memory and disk. Empty if it is not running, or is too old to report that.
+    #: How the node shares out its memory and disk. Empty if it is not running.
     shares: tuple[ShareStatus, ...] = ()
     #: A problem that the store reports, and that makes the cluster unhealthy. For SQL, it names a transaction that has
     #: blocked other writers for longer than `write_timeout`, or a write-ahead log that another process has pinned.
     store_alarm: str | None = None
-    #: The random id that the cluster got when it was bootstrapped or restored. None if the node does not report it.
+    #: The random id that the cluster got when it was bootstrapped or restored. None until it has joined one.
     cluster: str | None = None
     #: The background tasks that keep failing. They make the cluster unhealthy, although the node may serve requests.
     failing_tasks: tuple[FailingTask, ...] = ()
@@ -242,7 +242,7 @@ class Status:
     #: makes the cluster unhealthy.
     sustained_overload: bool = False
     #: What the node requires of its callers: `"certificates"`, `"secret"`, `"secret_or_plaintext"` or `"plaintext"`.
-    #: None if the node is not running, or is too old to report it.
+    #: None if the node is not running.
     security: str | None = None
     #: The voters in `peers` that this node waits for: to bootstrap a cluster, or to add them to a cluster of one, which
     #: rejects writes until then. `error` says what to do.

@@ -11,8 +11,6 @@ from .paths import expand_path
 from .setting_names import explains_unknown_names
 
 _DAY_S: Final = 86_400
-#: The warning period for a node of an older release, which does not report when renewal is due.
-_DEFAULT_WARNING_S: Final = 30 * _DAY_S
 
 
 @explains_unknown_names
@@ -119,7 +117,7 @@ def expiry_phrase(expires: float, renewal_due: float | None, now: float) -> str:
     """Says when a certificate expires if its renewal is due, and otherwise returns an empty string. All times are Unix
     times.
     """
-    if now < (expires - _DEFAULT_WARNING_S if renewal_due is None else renewal_due):
+    if renewal_due is None or now < renewal_due:
         return ""
     left = expires - now
     if left <= 0:

@@ -1,7 +1,6 @@
 """Explains the error of a call that has reached another kind of cluster.
 
-A node only reports that it cannot decode the request. That text is part of the log, and older releases send it too, so
-the caller replaces it.
+A node only reports that it cannot decode the request. That text is part of the log, so the caller replaces it.
 """
 
 from typing import Any, Final

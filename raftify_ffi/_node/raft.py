@@ -890,7 +890,7 @@ class Raft[S]:
             quota: The maximum size of the state in bytes. None returns to the members' `state_quota` settings.
 
         Raises:
-            InvalidArgument: The store reports no size, or a member runs a release without quotas.
+            InvalidArgument: The store reports no size.
         """
         refuse_inside_store("set_state_quota()")
         size = quota_bytes(quota)

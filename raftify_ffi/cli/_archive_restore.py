@@ -141,7 +141,7 @@ class Target:
                 )
                 if skew.observed_us[1] <= time_us:
                     hint = f". By the archiver's clock, the log had reached index {skew.last} at your time"
-        # Release 0.4.0 did not record the archiver's clock.
+        # Old archives do not record the archiver's clock.
         if not doubt and reached_us > time.time() * 1e6 + CLOCK_TOLERANCE_US:
             return f"the log continues at {utc_text(reached_us)}, which is in the future"
         return doubt + hint

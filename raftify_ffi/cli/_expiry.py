@@ -14,20 +14,11 @@ class Expiries(NamedTuple):
     warnings: list[str]
 
 
-def expiries(statuses: Sequence[NodeStatus], now: float, connected_at: float | None) -> Expiries:
-    """`connected_at` is a Unix time after which the connections for these statuses were made, if it is known."""
+def expiries(statuses: Sequence[NodeStatus], now: float) -> Expiries:
     found = Expiries([], [])
     for status in statuses:
         expires, path = status.certificate_expires, status.certificate_path
         if expires is None:
-            continue
-
-        # An older node reports the first expiry in its file. The handshake has shown that this one does not matter.
-        if path is None and connected_at is not None and expires < int(connected_at):
-            found.warnings.append(
-                f"the certificate file of node {status.node_id} contains an expired certificate that this connection "
-                "did not need, so remove it, or the node cannot report when the others expire"
-            )
             continue
 
         intermediate = path.intermediate if path else None

@@ -25,7 +25,7 @@ class CertificatePath:
 
 @dataclass(frozen=True, repr=False)
 class NodeStatus(Status):
-    """A `Status` with the fields that only the CLI reads. The node may run an older or a newer release."""
+    """A `Status` with the fields that only the CLI reads. The node may run a newer release."""
 
     #: A value of `Role`, or a role that only a newer release has.
     role: str  # type: ignore[assignment]
@@ -37,16 +37,14 @@ class NodeStatus(Status):
     canary: dict[str, Any] | None = None
     #: Set instead if the node is held back until a repair.
     outvoted: dict[str, Any] | None = None
-    #: None without TLS, and on a node of 0.8.0 or earlier.
+    #: None without TLS.
     certificate_path: CertificatePath | None = None
     #: The status as the node sent it, including unknown fields. It is only for output.
     raw: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
     def from_raw(cls, raw: dict[str, Any]) -> NodeStatus:
-        # A node of 0.7.0 does not say whether its overload lasts, so any counts.
-        defaults = {"sustained_overload": raw.get("overloaded", False)}
-        return msgspec.convert({**defaults, **raw, "raw": raw}, cls, str_keys=True)
+        return msgspec.convert({**raw, "raw": raw}, cls, str_keys=True)
 
     @property
     def is_in_repair(self) -> bool:

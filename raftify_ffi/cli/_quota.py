@@ -44,7 +44,7 @@ def quota_show(addr: str, timeout: float, output: str | None) -> None:
     newest = view.member_status()
     if (facts := newest.quota) is None:
         raise InvalidUsage(
-            f"node {newest.node_id} does not report the size of its state; upgrade it, or add state_size() to its store"
+            f"node {newest.node_id} does not report the size of its state; add state_size() to its store"
         )
     _render.say(output, quota_usage(facts.size, facts.limit, facts.enforced), newest.raw["quota"])
 

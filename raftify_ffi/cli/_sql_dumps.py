@@ -449,7 +449,7 @@ def _rows(session: BlockingSession, table: TableRows) -> Iterator[tuple[Any, ...
             if str(error).startswith("Could not decode to UTF-8") and not as_bytes:
                 as_bytes = True
             elif error.code == "sqlite3.DataError" and limit > 1:
-                limit = max(1, limit // 8)  # the page is too large for an older node, or for max_result_bytes
+                limit = max(1, limit // 8)  # the page exceeds the node's limit for a result
             else:
                 raise
             continue

@@ -60,8 +60,6 @@ class View:
     behind: Mapping[int, str] = field(default_factory=dict)
     #: The addresses that gave no status because of a credential, ours or theirs. Something is running there.
     rejecting: Collection[str] = ()
-    #: The Unix time before the first connection was made.
-    connected_at: float | None = None
 
     @property
     def statuses(self) -> list[NodeStatus]:
@@ -382,7 +380,7 @@ class View:
         wrong += self._overload()
         if self.is_full():
             wrong.append(self.quota_warning())
-        expired, expiring = expiries(self.statuses, time.time(), self.connected_at)
+        expired, expiring = expiries(self.statuses, time.time())
         wrong += expired
         if wrong or len(up) < len(voters):
             wrong += self._connection_errors()
@@ -474,7 +472,7 @@ class View:
         silent = self._long_silent(missing)
         if newest.leader_id is None or self._lacks_majority():
             return _without_majority(silent) if silent and 2 * len(silent) >= len(voters) else []
-        # An alarm is among the verdict's reasons. The notice repeats it for older clients.
+        # An alarm is among the verdict's reasons. The notice only repeats it.
         notices = (status.store_notice for status in self.statuses if status.store_alarm is None)
         found = [Advice(notice, ()) for notice in dict.fromkeys(notices) if notice]
         found += [Advice(f"warning: {text}", ()) for text in self.switch_blockers()]
@@ -519,7 +517,6 @@ class View:
         counts from when the first of them started."""
         known = [(status, status.peers.get(node)) for status in self.statuses]
         heard = [peer.last_seen for _, peer in known if peer and peer.last_seen is not None]
-        # A node of an earlier release does not say how long it has been running.
         return min(heard) if heard else max((status.uptime or 0.0 for status, peer in known if peer), default=0.0)
 
 
@@ -548,7 +545,6 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
     begun: dict[str, float] = {}
     silent: set[str] = set()
     rejecting: set[str] = set()
-    connected_at = time.time()
 
     async def ask(addr: str) -> NodeStatus | CliError:
         begun[addr] = time.monotonic()
@@ -578,7 +574,7 @@ async def look(addrs: Sequence[str], timeout: float) -> View:
             if peer.addr
         }
         todo = sorted(named - known)
-    view = View(answers, rejecting=rejecting, connected_at=connected_at)
+    view = View(answers, rejecting=rejecting)
     newest = view.newest()
     if not silent or newest is None:
         return view
@@ -601,7 +597,7 @@ def view_of(addr: str, timeout: float) -> View:
 
 async def assess(addrs: Sequence[str], timeout: float, catch_up: float) -> View:
     """Like `look`, but also finds the members that fail to apply the leader's current log within `catch_up`
-    seconds. A fixed target works under any load, and with nodes of earlier releases."""
+    seconds. A fixed target works under any load."""
     view = await look(addrs, timeout)
     latest, leader = view.members_only(), view.newest()
     if leader is None or not leader.is_leader:
@@ -650,8 +646,7 @@ def rows_of(view: View, facts: Callable[[NodeStatus, int], list[object]]) -> lis
             continue
         role = _render.styled("leader *", style="green bold") if answer.is_leader else answer.role
         lag = max(0, commit - answer.applied_index)
-        # Only releases that predate this field omit it from their own status.
-        rows.append([answer.node_id, addr, role, *facts(answer, lag), answer.release or "older"])
+        rows.append([answer.node_id, addr, role, *facts(answer, lag), answer.release])
     return sorted(rows, key=lambda row: (row[0] is None, row[0] or 0))
 
 

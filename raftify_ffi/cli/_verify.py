@@ -186,7 +186,6 @@ def acknowledge(addr: str, timeout: float, output: str) -> None:
     cleared = [
         (status.node_id, state)
         for node_addr, status in view.answers.items()
-        # Older releases report nothing, and would reject the request.
         if not isinstance(status, CliError) and _differences.replaced([status])
         for state in _cluster.change(node_addr, timeout, lambda client: client.acknowledge_replaced_states())
     ]

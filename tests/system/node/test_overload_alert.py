@@ -18,10 +18,8 @@ def test_the_alert_fires_for_lasting_overload_but_not_for_a_spike(tmp_path: Path
         'raftify_sustained_overload{job="spike"}': "0 1 0 0 0",
         'raftify_sustained_overload{job="short deadlines"}': "0 0 0 0 0",
         'raftify_overloaded{job="short deadlines"}': "0 1 1 1 1",
-        'raftify_sustained_overload{job="mixed releases",node_id="1"}': "0 0 0 0 0",
-        'raftify_overloaded{job="mixed releases",node_id="2"}': "0 1 1 1 1",
     }
-    expected = [{"exp_labels": {"job": job}} for job in ("lasting", "mixed releases")]
+    expected = [{"exp_labels": {"job": "lasting"}}]
     case = {
         "interval": "1m",
         "input_series": [{"series": series, "values": samples} for series, samples in values.items()],

@@ -12,10 +12,12 @@ DAY = 86_400
 
 
 def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixture[str]) -> None:
-    leader = status_of(1, release="0.3.0", peers={"2": {"addr": "n:2"}, "3": {"addr": "n:3", "release": "0.2.0"}})
-    _render.console().print(status_table(View({"n:1": leader, "n:2": status_of(2), "n:3": unreachable("n:3")})))
+    leader = status_of(1, release="0.10.0", peers={"2": {"addr": "n:2"}, "3": {"addr": "n:3", "release": "0.9.0"}})
+    _render.console().print(
+        status_table(View({"n:1": leader, "n:2": status_of(2, release="0.10.0"), "n:3": unreachable("n:3")}))
+    )
     rows = [line.split() for line in capsys.readouterr().out.splitlines() if " n:" in line]
-    assert [(row[0], row[-1]) for row in rows] == [("1", "0.3.0"), ("2", "older"), ("3", "0.2.0")]
+    assert [(row[0], row[-1]) for row in rows] == [("1", "0.10.0"), ("2", "0.10.0"), ("3", "0.9.0")]
 
 
 @pytest.mark.parametrize(
@@ -23,13 +25,10 @@ def test_the_table_shows_the_release_of_every_member(capsys: pytest.CaptureFixtu
     [
         ({"overloaded": True, "sustained_overload": True}, False),
         ({"overloaded": True, "sustained_overload": False}, True),
-        ({"overloaded": True}, False),
         ({"overloaded": False}, True),
     ],
 )
-def test_any_overload_is_unhealthy_on_a_node_that_cannot_tell_whether_it_lasts(
-    fields: dict[str, bool], is_healthy: bool
-) -> None:
+def test_only_a_lasting_overload_is_unhealthy(fields: dict[str, bool], is_healthy: bool) -> None:
     healthy, why = View({"n:1": status_of(1, **fields), "n:2": status_of(2), "n:3": status_of(3)}).judge()
     assert (healthy, "overloaded" not in why) == (is_healthy, is_healthy)
 
@@ -54,10 +53,9 @@ def test_the_unknown_fields_and_roles_of_a_newer_release_are_passed_on(capsys: p
         (-1, False, "the certificate of node 2 has expired"),
     ],
 )
-def test_the_certificate_of_an_older_node_is_reported_30_days_ahead(
-    days: float, healthy: bool, text: str | None
-) -> None:
-    second = status_of(2, certificate_expires=int(time.time() + days * DAY))
+def test_a_certificate_is_reported_from_its_renewal_date_on(days: float, healthy: bool, text: str | None) -> None:
+    expires = int(time.time() + days * DAY)
+    second = status_of(2, certificate_expires=expires, certificate_renewal_due=expires - 30 * DAY)
     view = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)})
     assert view.judge()[0] == healthy
     for shown in (view.judge()[1], explained(view).plain):
@@ -70,11 +68,3 @@ def test_a_short_lived_certificate_is_reported_once_its_renewal_is_due(left: int
     second = status_of(2, certificate_expires=expires, certificate_renewal_due=expires - 900)
     text = View({"n:1": status_of(1), "n:2": second, "n:3": status_of(3)}).judge()[1]
     assert "the certificate of node 2 expires within an hour" in text if warns else "certificate" not in text
-
-
-def test_an_unused_expired_certificate_of_an_older_node_is_only_a_warning() -> None:
-    now = time.time()
-    answers = {"n:1": status_of(1), "n:2": status_of(2, certificate_expires=int(now - DAY)), "n:3": status_of(3)}
-    healthy, why = View(answers, connected_at=now).judge()
-    assert healthy and "warning: the certificate file of node 2 contains an expired certificate" in why
-    assert not View(answers, connected_at=now - 2 * DAY).judge()[0]
