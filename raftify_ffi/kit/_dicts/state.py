@@ -373,7 +373,8 @@ class Dicts(Timed):
         if (changed := moment._changed) is not None:
             changed.update([("all_data", name), ("newest", name)], (("data", name, key) for key in values))
             lengths = moment._prefix_lengths
-            if len(values) * len(lengths) > _MAX_REPORTED_PREFIXES:
+            # Before the first checkpoint, the result does not depend on the prefix.
+            if not self._checkpoint_version or len(values) * len(lengths) > _MAX_REPORTED_PREFIXES:
                 changed.add(("newest_with_prefix", ...))
             else:
                 for length in lengths:
@@ -564,7 +565,7 @@ class Dicts(Timed):
         later.
         """
         if not (checkpoint := self._checkpoint_version):
-            return self.newest(name)  # the next change is followed by the first checkpoint
+            return self.newest(name)  # the first change after format 1 is followed by a checkpoint
         if self.newest(name) <= checkpoint:
             return checkpoint
         return history.newest_after(self.changes, name, prefix, checkpoint)

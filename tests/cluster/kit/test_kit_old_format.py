@@ -66,7 +66,8 @@ class Shop(Replicated):
 
 async def test_a_class_without_channels_is_told_to_add_them(raft_cluster):
     cluster = await raft_cluster(Shop, nodes=1)
-    channel = kit.on(cluster[1].raft).within(None).channel("news")
-    for call in (channel.subscribe, lambda: channel.publish("hello")):
-        with pytest.raises(Refused, match=r"add a field of type kit\.Channels"):
-            await call()
+    async with kit.connect(cluster.addrs[1]).within(None) as shared:
+        channel = shared.channel("news")
+        for call in (channel.subscribe, lambda: channel.publish("hello")):
+            with pytest.raises(Refused, match=r"add a field of type kit\.Channels"):
+                await call()

@@ -75,7 +75,7 @@ def test_a_block_continues_after_a_stall_and_a_dropped_job_is_not_renewed():
 
 def test_library_format_2_rejects_dates_dead_letters_on_request_and_expiry():
     async def program(shared):
-        queue = shared.queue("mail")
+        queue = shared.within(0.5).queue("mail")
         await queue.put("letter")
         job = await queue.take()
         for call in (queue.put("x", at=datetime.now(UTC)), job.dead_letter(), queue.expire(1)):

@@ -1,7 +1,5 @@
 """Faults that the kit once had, or could easily have. Each can be put back, to show that the simulator finds it."""
 
-import __future__
-
 import inspect
 import re
 import textwrap
@@ -191,9 +189,12 @@ def put_back(name: str) -> Iterator[None]:
     with ExitStack() as stack:
         for function, source in sources.items():
             source = source[re.search(r"(?m)^ *(async )?def ", source).start() :]  # without decorators
-            code = compile(textwrap.dedent(source), f"<{name}>", "exec", __future__.annotations.compiler_flag)
-            edited: dict[str, object] = {}
-            exec(code, function.__globals__, edited)
+            # The new code must have the same free variables, such as the type parameters of its class.
+            outer = f"def outer({', '.join(function.__code__.co_freevars)}):\n"
+            outer += textwrap.indent(textwrap.dedent(source), "    ") + f"    return {function.__name__}\n"
+            names: dict[str, object] = {}
+            exec(compile(outer, f"<{name}>", "exec"), function.__globals__, names)
+            edited = names["outer"](*(cell.cell_contents for cell in function.__closure__ or ()))
             stack.callback(setattr, function, "__code__", function.__code__)
-            function.__code__ = edited[function.__name__].__code__
+            function.__code__ = edited.__code__
         yield
