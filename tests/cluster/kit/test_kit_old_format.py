@@ -8,8 +8,6 @@ from raftify_ffi import Refused, Replicated, kit
 from raftify_ffi._replicated.machine import machine
 from support.polling import TIMEOUT, until
 
-pytestmark = pytest.mark.smoke
-
 
 async def upgraded_without_node_3(raft_cluster, monkeypatch):
     with monkeypatch.context() as old:
