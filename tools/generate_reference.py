@@ -70,6 +70,8 @@ def find_class(name: str) -> tuple[Path, ast.ClassDef]:
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.ClassDef):
                 bases = ",".join(ast.unparse(base).partition("[")[0] for base in node.bases)
+                if node.type_params:
+                    bases += ",Generic"
                 if wanted in (node.name, f"{node.name}({bases})"):
                     found.append((path.relative_to(ROOT), node))
     if len(found) != 1:

@@ -3,6 +3,7 @@
 import dataclasses
 import re
 import runpy
+from annotationlib import Format, get_annotations
 
 import raftify_ffi
 from raftify_ffi import Status, kit
@@ -37,8 +38,9 @@ def test_methods_show_their_signatures_and_arguments() -> None:
 
 def test_every_field_of_status_has_a_type_and_a_description() -> None:
     entry = entry_of("Status")
+    types = get_annotations(Status, format=Format.STRING)
     for field in dataclasses.fields(Status):
-        assert f"\n- `{field.name}` (`{field.type}`): " in entry
+        assert f"\n- `{field.name}` (`{types[field.name]}`): " in entry
 
 
 def test_raftify_py_methods_come_last() -> None:

@@ -121,8 +121,8 @@ def test_each_release_has_a_date_and_the_commit_that_upgrades_are_tested_from():
         assert re.match(r"(Unreleased|[\d.]+ - \d{4}-\d\d-\d\d)\n", section)
     # The first section is unreleased, or belongs to this commit, which cannot contain its own hash.
     for section in sections[1:]:
-        commit = re.search(r"^Commit `(\w+)`", section, re.MULTILINE)
-        assert commit and commit[1] in make_variable("OLDER").split(), section.splitlines()[0]
+        assert re.search(r"^Commit `\w+`", section, re.MULTILINE), section.splitlines()[0]
+    assert f"Commit `{make_variable('PREVIOUS')}`" in sections[1]
 
 
 @pytest.mark.parametrize(

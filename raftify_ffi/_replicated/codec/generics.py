@@ -4,6 +4,7 @@ supplies the type arguments, which are substituted into its fields and commands.
 
 import inspect
 import typing
+from annotationlib import Format
 from typing import Any
 
 #: Maps a base class's type parameters to the arguments that a subclass supplied.
@@ -43,4 +44,4 @@ def filled(annotation: Any, given: Given) -> Any:
 
 def home_of(cls: type[Any], field: str) -> type[Any]:
     """Returns the first class in the MRO that annotates the field."""
-    return next(one for one in cls.__mro__ if field in inspect.get_annotations(one))
+    return next(one for one in cls.__mro__ if field in inspect.get_annotations(one, format=Format.FORWARDREF))

@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, overload
 
+from ..._util import introspect
 lazy from .signature import Signature
 
 #: The attribute in which `on_activation` leaves its versions on a function.
@@ -224,7 +225,7 @@ def on_activation[Hook: Callable[[Any], None]](version: int) -> Callable[[Hook],
     def mark(function: Hook) -> Hook:
         suspends = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
         is_plain = inspect.isfunction(function) and not any(check(function) for check in suspends)
-        if not is_plain or len(inspect.signature(function).parameters) != 1:
+        if not is_plain or len(introspect.signature(function).parameters) != 1:
             raise TypeError(f"@on_activation({version}) must be applied to a regular method that takes only self")
         setattr(function, ACTIVATION_VERSION, (*getattr(function, ACTIVATION_VERSION, ()), version))
         return function

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from ..._legacy.format_1_messages import message_in
+from ..._util import introspect
 from ..._util.imported_files import record_imported_files
 from ..codec import additions
 from ..codec.annotations import NOT_STATE_ADVICE, Kind
@@ -127,7 +128,9 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
         hints = {name: cls.__raftify_rules__.method_type(filled(one, given)) for name, one in hints.items()}
         if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
-            hints = dict.fromkeys(inspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
+            hints = (
+                dict.fromkeys(introspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
+            )
         frees_space = isinstance(method, Command) and method.frees_space
         with _hinting(cls, Benefit.ANY_TYPE, lambda: are_rejected_only_for_any(hints.values())):
             signature = Signature.declare(

@@ -13,6 +13,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import OTHER_RELEASE, InvalidArgument, Refused
+from ..._util import introspect
 from ..._util.blame import blame
 from ..codec.added_values import AddedValue, find_value
 from ..codec.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
@@ -85,7 +86,7 @@ class Signature:
         frees_space: bool | Callable[..., object],
     ) -> Signature:
         """Inspects a method. Raises `TypeError` if it cannot be called remotely."""
-        signature = inspect.signature(function)
+        signature = introspect.signature(function)
         _, *parameters = signature.parameters.values()
         _check_method(where, function, parameters, hints)
         markers = {one.name: split_marker(hints[one.name]) for one in parameters}

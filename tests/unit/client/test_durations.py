@@ -3,6 +3,7 @@
 import inspect
 import math
 import re
+from annotationlib import Format
 from datetime import timedelta
 
 import click
@@ -55,7 +56,8 @@ def test_an_alarm_in_an_old_log_entry_keeps_its_duration():
 
 @pytest.mark.parametrize("settings", [Config, RaftConfig])
 def test_every_time_setting_takes_every_form(settings):
-    names = [name for name, one in inspect.signature(settings).parameters.items() if "Duration" in one.annotation]
+    parameters = inspect.signature(settings, annotation_format=Format.STRING).parameters
+    names = [name for name, one in parameters.items() if "Duration" in one.annotation]
     assert len(names) >= 2
     for name in names:
         text, seconds = ("50ms", 0.05) if name == "tick_interval" else ("1m30s", 90)

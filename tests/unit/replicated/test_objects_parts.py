@@ -5,7 +5,7 @@ import asyncio
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Generic
+from typing import Any, Generic, TypeVar
 
 import pytest
 from msgspec import msgpack
@@ -22,10 +22,13 @@ from raftify_ffi import (
 from raftify_ffi._replicated.definition.replicated import interface_of
 from support.harness import one_node
 from support.replicated.objects_parts import WRONG
-from support.state_machines.classes_with_parts import Account, Lock, Shelf, Shop, Table, V
+from support.state_machines.classes_with_parts import Account, Lock, Shelf, Shop, Table
 
 
 class Sizes(Table[tuple[int, float]]): ...
+
+
+V = TypeVar("V")
 
 
 class Twice(Table[V], Generic[V]):
@@ -68,10 +71,10 @@ async def test_a_part_is_written_once_for_values_of_any_type(tmp_path: Path) -> 
             await raft.at("names", "a").call(Names.put, "a", 5)  # type: ignore[arg-type]
         with pytest.raises(
             TypeError,
-            match=r"Table does not bind the type parameter ~V; define a subclass .* `class Numbers\(Table\[int\]\)`",
+            match=r"Table does not bind the type parameter V; define a subclass .* `class Numbers\(Table\[int\]\)`",
         ):
             await client.at("sizes").call(Table.put, "a", (6, 0.5))
-    with pytest.raises(TypeError, match="Table does not bind the type parameter ~V"):
+    with pytest.raises(TypeError, match="Table does not bind the type parameter V"):
         Raft.build(1, "127.0.0.1:1", Table())
 
 

@@ -48,7 +48,7 @@ def test_annotations_may_name_nested_and_local_classes() -> None:
                 ON = 1
 
             key: Key
-            lock: Safe.Lock  # noqa: F821
+            lock: "Safe.Lock"  # noqa: F821, UP037
 
     described = interface_of(Namespace.Safe).described()
     assert described["fields"] == {
@@ -58,6 +58,25 @@ def test_annotations_may_name_nested_and_local_classes() -> None:
         "state": '"open" | "shut"',
     }
     assert described["commands"] == {"list": '(state: "open" | "shut") -> list["open" | "shut"]'}
+
+
+def test_a_later_method_does_not_hide_the_type_of_a_field() -> None:
+    class Shelf(Replicated):
+        tags: set[str]
+
+        @query
+        def all(self) -> list[str]:
+            return sorted(self.tags)
+
+        @command
+        def set(self, tags: list[str]) -> None:
+            self.tags = {*tags}
+
+        def list(self) -> None: ...
+
+    described = interface_of(Shelf).described()
+    assert described["fields"] == {"tags": "set[str]"}
+    assert described["commands"] == {"set": "(tags: list[str]) -> None"}
 
 
 GENERIC = """
@@ -226,7 +245,7 @@ def test_an_old_log_entry_keeps_the_text_of_its_refusal() -> None:
 def test_the_kit_exports_its_blocking_handles_for_annotations() -> None:
     for factory in ("dict", "queue", "lock", "counter"):
         returned = inspect.signature(getattr(kit.BlockingShared, factory)).return_annotation
-        assert returned.partition("[")[0] in kit.__all__
+        assert returned.__name__ in kit.__all__
 
 
 def test_help_and_inspect_show_the_parameters_of_methods() -> None:
