@@ -147,6 +147,8 @@ class _Running(threading.local):
     assigned_tables: Any = None
     #: In a command's first runs, this gets the rows of tables that it uses (`table/row_log.py`).
     row_log: Any = None
+    #: In a time report, this gets the object whose alarm is about to fire (`_checks/mistakes/calls.py`).
+    before_alarm: Callable[[Any], None] | None = None
     #: The changes of the running transaction, if the class is atomic (`table/changes.py`).
     changes: Any = None
 

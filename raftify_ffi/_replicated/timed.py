@@ -328,6 +328,8 @@ def _fire_alarms(timed: Timed, term: int, at: float, seen: int, handle: Callable
     for _ in range(MAX_ALARMS_PER_COMMAND):
         if (name := timed.alarms.ringing()) is None and (own is None or (name := own.ringing()) is None):
             break
+        if RUNNING.before_alarm is not None:
+            RUNNING.before_alarm(timed)
         try:
             handle(name)
         except Exception as error:

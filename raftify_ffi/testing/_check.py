@@ -52,7 +52,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
     """Checks that a state machine is deterministic.
 
     The commands run in several processes with different hash seeds, time zones and clocks, with a snapshot and a
-    restore after each command. Each mistake that a node would warn about is issued as a `CheckWarning`.
+    restore after each command. Each warning that a node would log for these commands is a `CheckWarning`.
 
     The commands of a `Datastore` need not be deterministic, so only its snapshots and queries are checked.
 
@@ -76,7 +76,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
             raise CheckFailed("A new cluster would reject this class:\n" + "\n".join(machine.bootstrap.problems), [])
         first = machine.bootstrap.entry
         finder = MistakeFinder()
-        finder.check_source(machine.declared)
+        finder.check_handlers(machine.declared)
         mistakes += finder.findings.texts()
     else:
         inspect_store(one)

@@ -21,8 +21,6 @@ class Describe(msgspec.Struct, frozen=True, tag=True):
     """A request for the release's schemas and fingerprint."""
 
     module: str
-    #: The caller's `PYTHONHASHSEED`. A worker always has one, which would suppress the warning about `hash`.
-    hash_seed: str
 
 
 class Described(msgspec.Struct):
@@ -34,7 +32,7 @@ class Described(msgspec.Struct):
     release: Release | None = None
     #: The versions that must not be activated, each with the reason.
     obstacles: dict[int, str] = {}
-    #: What a node would log about the calls in the class's source.
+    #: What a node would log about the class at its start.
     warnings: list[str] = []
     #: The queries that may need `since=`, by the active version.
     query_warnings: dict[int, list[str]] = {}
@@ -57,8 +55,7 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
     code = fingerprint_of(machine.declared, reached_files=reached_files)
     source = source_digests_of(machine.declared, reached_files=reached_files)
     release = release_of(machine.declared, code, source)
-    os.environ["PYTHONHASHSEED"] = request.hash_seed
-    alone.finder.check_source(machine.declared)
+    alone.finder.check_handlers(machine.declared)
     return Described(
         versions,
         file,

@@ -108,7 +108,7 @@ def load(store: str, against: str | None) -> tuple[Program, Program | None]:
     with ExitStack() as stack:
         processes = [stack.enter_context(Process(setup, ENVIRONMENTS[0])) for setup in setups]
         for process, setup in zip(processes, setups):
-            process.ask(Describe(setup.module, os.environ.get("PYTHONHASHSEED", "")))
+            process.ask(Describe(setup.module))
         described = [process.answer(Described) for process in processes]
 
     new = Program(store, setups[0], described[0])

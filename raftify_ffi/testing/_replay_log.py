@@ -94,7 +94,6 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     await observer.follow(replay)
     if alone.machine is not None and alone.machine.has_begun and not alone.is_datastore:
         await alone.finder.check_shared_objects(alone.machine.state)
-    done.warnings = alone.warnings() + observer.crashes.warnings()
 
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
@@ -103,6 +102,8 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
         would_start = done.deployment is None or not done.deployment.problems
         if request.until == request.recording.count and not request.details and would_start:
             await _activate(alone, done)
+
+    done.warnings = alone.warnings() + observer.crashes.warnings()
     return done
 
 

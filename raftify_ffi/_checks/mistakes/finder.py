@@ -8,11 +8,9 @@ from ..._replicated.machine.host import MachineHost
 from ..._replicated.machine.machine import Machine
 from ..._replicated.machine.mistake_checks import MistakeChecks
 from ..._replicated.snapshot.rows import Pacer
-from ..._replicated.versions.sources import release_sources
-from .calls import find_calls
+from .calls import CallCheck
 from .changed_rows import RowCheck
 from .findings import Finding, Findings
-from .query_writes import find_query_writes
 from .shared_objects import find_shared_objects
 from .suspended_handlers import find_suspended_handlers
 
@@ -22,6 +20,7 @@ class MistakeFinder(MistakeChecks):
 
     def __init__(self, report: Callable[[Finding], None] = lambda finding: None) -> None:
         self.findings = Findings(report)
+        self._call_checks: dict[int, CallCheck] = {}
 
     @classmethod
     def without_node(cls, machine: Machine) -> MistakeFinder:
@@ -32,14 +31,14 @@ class MistakeFinder(MistakeChecks):
         machine.attach(host)
         return finder
 
-    def check_source(self, interfaces: dict[int, Interface]) -> None:
-        """Looks in the newest version for nondeterministic calls, queries that write, and handlers that never run."""
-        newest = interfaces[max(interfaces)]
-        self.findings.add(find_calls(newest))
-        if not newest.is_datastore:  # there such a write raises
-            self.findings.add(find_query_writes(newest))
-        self.findings.add(find_suspended_handlers(newest))
-        release_sources()
+    def check_handlers(self, interfaces: dict[int, Interface]) -> None:
+        """Looks in the newest version for alarm handlers that never run."""
+        self.findings.add(find_suspended_handlers(interfaces[max(interfaces)]))
+
+    def call_checks(self, interface: Interface) -> CallCheck:
+        if interface.version not in self._call_checks:
+            self._call_checks[interface.version] = CallCheck(interface, self.findings)
+        return self._call_checks[interface.version]
 
     def row_checks(self, interface: Interface) -> RowCheck:
         return RowCheck(interface, self.findings)

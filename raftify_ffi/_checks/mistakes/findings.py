@@ -19,7 +19,6 @@ class Check(enum.Enum):
     CALL = "call"
     HANDLER = "handler"
     MIGRATION = "migration"
-    QUERY = "query"
     REPLAY = "replay"
     SHARED = "shared"
     ROW = "row"

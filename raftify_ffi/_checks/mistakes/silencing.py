@@ -12,9 +12,9 @@ from ..._util.ignore_comments import IGNORE_COMMENT, has_ignore_comment
 from .findings import Check
 
 
-def is_line_silenced(check: Check, file: str, node: ast.expr) -> bool:
-    """The comment may be on any line of the expression."""
-    return has_ignore_comment(check.value, linecache.getlines(file)[node.lineno - 1 : node.end_lineno])
+def are_lines_silenced(check: Check, file: str, first: int, last: int) -> bool:
+    """The comment may be on any of these lines."""
+    return has_ignore_comment(check.value, linecache.getlines(file)[first - 1 : last])
 
 
 def is_field_silenced(check: Check, cls: type[Any], name: str) -> bool:

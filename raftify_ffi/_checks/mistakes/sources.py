@@ -1,146 +1,144 @@
-"""The functions of the standard library whose results differ between nodes, and what to call instead."""
+"""Recognises a call of the clock or of a source of randomness, and says what to use instead.
 
-import ast
+Functions such as `uuid.uuid4` and `random.choice` need no entry, because they call one of these C functions.
+"""
+
 import datetime
+import dis
+import enum
+import functools
 import os
 import random
-import secrets
-import time
-import types
-import uuid
-from collections.abc import Sequence
+import sys
+from types import BuiltinFunctionType, FrameType, MethodDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
-from . import replacements
-from .names import class_of, is_a
 
-_CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "thread_time", "clock_gettime")
-_METHODS_THAT_DRAW_NOTHING: Final = ("seed", "setstate", "getstate")
+class Advice(enum.Enum):
+    CLOCK = "Use self.raft.now instead"
+    DATE = "Use datetime.fromtimestamp(self.raft.now, timezone.utc) instead"
+    DRAW = "Use self.raft.random instead"
+    ID = "Use self.raft.random.uuid4() instead, or pass the id as an argument if it is secret"
+    SECRET = (
+        "Create the value in the caller, and pass it as an argument. If it need not be secret, use self.raft.random"
+    )
+    HASH = "Compute a checksum with zlib or hashlib instead"
 
 
 class Source(NamedTuple):
-    """What makes the nodes differ at one place in the code."""
-
     name: str
-    #: What the command does there, such as "calls time.time(), which …".
-    problem: str
-    advice: str
-    #: Whether only a method of a `Replicated` class can follow the advice.
-    needs_context: bool = True
-    #: False if it is still a mistake when only the leader runs the command.
-    suits_datastore: bool = True
+    advice: Advice
 
 
-class _Advice(NamedTuple):
-    #: `{}` stands for the replacement.
-    text: str
-    #: For a call that has no replacement.
-    otherwise: str
-
-
-_CLOCK: Final = _Advice("Use {} instead", "Compute the value from self.raft.now")
-_LOCAL_CLOCK: Final = _CLOCK._replace(text="Use {} instead, which is in UTC. For another time zone, name it explicitly")
-_DRAW: Final = _Advice("Use {} instead", "Compute the value from self.raft.random.random(), or pass it as an argument")
-_ID: Final = _DRAW._replace(text="Use {} instead, or pass the id as an argument if it is secret")
-_SECRET: Final = _Advice(
-    "Create the value in the caller, and pass it as an argument. If it need not be secret, use {} instead",
-    "Create the value in the caller, and pass it as an argument. If it need not be secret, draw it from self.raft.random",
+_CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "thread_time", "clock_gettime")
+#: By the module and the name of a C function.
+_FUNCTIONS: Final = frozendict(
+    {
+        **{("time", name): Source(f"time.{name}", Advice.CLOCK) for name in _CLOCKS},
+        **{("time", f"{name}_ns"): Source(f"time.{name}_ns", Advice.CLOCK) for name in _CLOCKS},
+        ("posix", "urandom"): Source("os.urandom", Advice.SECRET),
+        ("posix", "getrandom"): Source("os.getrandom", Advice.SECRET),
+        ("_uuid", "generate_time_safe"): Source("uuid.uuid1", Advice.ID),
+    }
 )
-_GENERATOR: Final = _DRAW._replace(
-    otherwise="Draw from self.raft.random, which has random, randint, randrange, choice, sample, shuffle and randbytes"
-)
-_HASH: Final = _Advice("Use {} instead", "Compute a checksum with zlib or hashlib")
+#: These functions of `time` read the clock unless they get a time.
+_CONVERSIONS: Final = frozenset(("gmtime", "localtime", "ctime", "asctime"))
+_CURRENT_DATES: Final = frozenset(("now", "utcnow", "today"))
+_DRAWS: Final = frozenset(("random", "getrandbits"))
+_NUMPY_NON_DRAWS: Final = frozenset(("get_state", "get_bit_generator", "set_bit_generator"))
+
+SEED_CODE: Final = random.Random.seed.__code__
+SETSTATE_CODE: Final = random.Random.setstate.__code__
 
 
-class UnstableFunction(NamedTuple):
-    name: str
-    advice: _Advice
-    #: The forms of its replacement (`replacements.py`).
-    forms: Sequence[str] = ()
-    #: The call is deterministic if it has this many arguments.
-    safe_argument_count: int | None = None
-    #: The generator that it draws from, if a command could seed that.
-    generator: random.Random | None = None
+class Sources:
+    """Classifies the calls of one run of a command, without running any code of the application.
 
-    def source_at(self, call: ast.Call) -> Source:
-        problem = f"calls {self.name}(), which has another result on each node and after each restart"
-        replacement = replacements.replacement_for(call, self.forms)
-        advice = self.advice.otherwise if replacement is None else self.advice.text.format(replacement)
-        return Source(self.name, problem, advice)
+    A generator is a source unless this run has seeded it, because a restart resets any state that it had before.
+    """
 
-
-class UnstableFunctions:
     def __init__(self) -> None:
-        #: Each function is kept with its description, so that its id stays unique.
-        self._by_id: dict[int, tuple[object, UnstableFunction]] = {}
-        for name in _CLOCKS:
-            self._add(time, name, _CLOCK, replacements.SECONDS)
-            self._add(time, f"{name}_ns", _CLOCK, replacements.NANOSECONDS)
-        for name, forms in replacements.TIME_CONVERSIONS.items():
-            advice = _CLOCK if name == "gmtime" else _LOCAL_CLOCK
-            self._add(time, name, advice, forms, safe_argument_count=2 if name == "strftime" else 1)
+        self._seeded_ids: set[int] = set()
+        self._is_numpy_seeded = False
 
-        for name in ("uuid1", "uuid4", "uuid6", "uuid7"):
-            self._add(uuid, name, _ID, replacements.UUID)
-        for name, forms in replacements.SECRETS.items():
-            self._add(secrets, name, _SECRET, forms)
-        self._add(os, "urandom", _SECRET, replacements.BYTES)
-        self._add(os, "getrandom", _SECRET, replacements.BYTES)
-        self._add(random, "SystemRandom", _SECRET)
-        self._add(random, "Random", _GENERATOR, safe_argument_count=1)
+    def note_seeding(self, frame: FrameType) -> None:
+        """Takes a frame of `Random.seed` or `Random.setstate`."""
+        arguments = frame.f_locals
+        generator_id = id(arguments["self"])
+        if frame.f_code is SEED_CODE and arguments["a"] is None:
+            self._seeded_ids.discard(generator_id)
+        else:
+            self._seeded_ids.add(generator_id)
 
-    def _add(
-        self,
-        module: types.ModuleType,
-        name: str,
-        advice: _Advice,
-        forms: Sequence[str] = (),
-        safe_argument_count: int | None = None,
-    ) -> None:
-        function = getattr(module, name, None)
-        if function is not None:
-            description = UnstableFunction(f"{module.__name__}.{name}", advice, forms, safe_argument_count)
-            self._by_id[id(function)] = function, description
+    def find(self, caller: FrameType, function: Any, argument: Any) -> Source | None:
+        """`argument` is the first argument of the call, or `sys.monitoring.MISSING`."""
+        if type(function) is functools.partial:
+            argument = function.args[0] if function.args else argument
+            function = function.func
+        if type(function) is MethodType:
+            function, argument = function.__func__, function.__self__
 
-    def find(self, function: Any, call: ast.Call) -> UnstableFunction | None:
-        if id(function) in self._by_id:
-            return self._by_id[id(function)][1]
-        if not is_a(function, (types.BuiltinFunctionType, types.MethodType)):
+        kind = type(function)
+        if kind is MethodDescriptorType:
+            return self._find_method(argument, function.__name__)
+        if kind is BuiltinFunctionType and function.__module__ is None:
+            return self._find_method(function.__self__, function.__name__)
+        if kind is BuiltinFunctionType:
+            return _find_function(caller, function.__module__, function.__name__, argument)
+        if kind.__name__ == "cython_function_or_method" and function.__module__ == "numpy.random":
+            return self._find_numpy_function(function, argument)
+        return None
+
+    def _find_method(self, owner: Any, name: str) -> Source | None:
+        if name in _DRAWS and issubclass(type(owner), random.Random) and id(owner) not in self._seeded_ids:
+            return Source(f"random.{name}", Advice.DRAW)
+        if name in _CURRENT_DATES and is_class(owner) and issubclass(owner, datetime.date):
+            return Source(f"{owner.__name__}.{name}", Advice.DATE)
+        return None
+
+    def _find_numpy_function(self, function: Any, argument: Any) -> Source | None:
+        """Most functions of `numpy.random` are bound methods of its global generator."""
+        name = function.__name__
+        exported = vars(sys.modules["numpy.random"]).get(name)
+        is_global_method = type(exported) is MethodType and exported.__self__ is argument
+        if not (is_global_method or exported is function) or name in _NUMPY_NON_DRAWS:
             return None
 
-        owner, name = function.__self__, getattr(function, "__name__", "")
-        if is_a(owner, type) and issubclass(owner, datetime.date) and name in ("now", "utcnow", "today"):
-            return _calendar_function(owner, name, call)
-
-        forms = replacements.DRAWS.get(name, ())
-        if is_a(owner, random.SystemRandom):
-            return UnstableFunction(f"random.SystemRandom.{name}", _SECRET, forms)
-        if is_a(owner, random.Random) and name not in _METHODS_THAT_DRAW_NOTHING:
-            advice = _DRAW if forms else _Advice("", f"self.raft.random has no {name}(). {_DRAW.otherwise}")
-            return UnstableFunction(f"random.{name}", advice, forms, generator=owner)
-        return None
+        if name == "default_rng":
+            return Source("numpy.random.default_rng", Advice.DRAW) if _is_omitted(argument) else None
+        if name in ("seed", "set_state"):
+            self._is_numpy_seeded = True  # a call without a seed reaches `os.urandom`
+        return None if self._is_numpy_seeded else Source(f"numpy.random.{name}", Advice.DRAW)
 
 
-def _calendar_function(cls: type[datetime.date], name: str, call: ast.Call) -> UnstableFunction:
-    full_name = f"{cls.__name__}.{name}"
-    if not issubclass(cls, datetime.datetime):
-        return UnstableFunction(full_name, _LOCAL_CLOCK, replacements.DATE)
-
-    is_local = name != "utcnow" and not call.args and not call.keywords
-    return UnstableFunction(full_name, _LOCAL_CLOCK if is_local else _CLOCK, replacements.DATETIME)
+def is_class(value: object) -> bool:
+    """Unlike `isinstance`, this does not run the `__class__` property of a proxy."""
+    return issubclass(type(value), type)
 
 
-def salted_hash(call: ast.Call, argument: Any) -> Source | None:
-    """Recognises `hash` of a str or bytes, unless the process has a fixed seed for it."""
-    is_salted = os.environ.get("PYTHONHASHSEED", "") in ("", "random")
-    if not is_salted or class_of(argument) not in (str, bytes):
-        return None
-
-    forms = replacements.HASH_OF_TEXT if class_of(argument) is str else replacements.HASH_OF_BYTES
-    return UnstableFunction("hash", _HASH, forms).source_at(call)._replace(needs_context=False, suits_datastore=False)
+def _is_omitted(argument: Any) -> bool:
+    return argument is None or argument is sys.monitoring.MISSING
 
 
-def generator_seeded_by(function: Any) -> random.Random | None:
-    """Returns the generator if this is its method `seed` or `setstate`."""
-    is_seeding = is_a(function, types.MethodType) and getattr(function, "__name__", "") in ("seed", "setstate")
-    return function.__self__ if is_seeding and is_a(function.__self__, random.Random) else None
+def _find_function(caller: FrameType, module: str, name: str, argument: Any) -> Source | None:
+    if module == "time" and _converts_current_time(caller, name, argument):
+        return Source(f"time.{name}", Advice.CLOCK)
+    if module == "builtins" and name == "hash" and _is_salted_hash(caller, argument):
+        return Source("hash", Advice.HASH)
+    return _FUNCTIONS.get((module, name))
+
+
+def _converts_current_time(caller: FrameType, name: str, argument: Any) -> bool:
+    if name != "strftime":
+        return name in _CONVERSIONS and _is_omitted(argument)
+
+    # Only the instruction shows whether a time follows the format.
+    opcode, argument_count = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
+    return dis.opname[opcode] == "CALL" and argument_count == 1
+
+
+def _is_salted_hash(caller: FrameType, argument: Any) -> bool:
+    """The result of a `__hash__` method only places an object in a dict or a set."""
+    if not issubclass(type(argument), (str, bytes)) or caller.f_code.co_name == "__hash__":
+        return False
+    return os.environ.get("PYTHONHASHSEED", "") in ("", "random")

@@ -1,6 +1,5 @@
 """Finds an `on_alarm` that is async or a generator. Calling it only creates an object, so its body never runs."""
 
-import ast
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
@@ -8,7 +7,7 @@ from contextlib import suppress
 from ..._replicated.definition.interface import Interface
 from ..._replicated.timed import Timed
 from .findings import Check, Finding
-from .silencing import is_line_silenced
+from .silencing import are_lines_silenced
 
 
 def find_suspended_handlers(interface: Interface) -> list[Finding]:
@@ -36,7 +35,7 @@ def _is_async(function: object) -> bool:
 
 def _finding(function: Callable[..., object], mistake: str, remedy: str) -> Finding | None:
     file, line = function.__code__.co_filename, function.__code__.co_firstlineno
-    if is_line_silenced(Check.HANDLER, file, ast.Constant(None, lineno=line, end_lineno=line)):
+    if are_lines_silenced(Check.HANDLER, file, line, line):
         return None
 
     problem = f"{file}:{line}: {function.__qualname__} is {mistake}, so it never runs, and each alarm is lost"

@@ -21,7 +21,7 @@ from ..._replicated.definition.signature import Signature
 from ..._replicated.versions.results import result_reader
 from ..._replicated.versions.sources import syntax_of
 from ..mistakes.findings import Check
-from ..mistakes.silencing import is_line_silenced
+from ..mistakes.silencing import are_lines_silenced
 
 _ADVICE: Final = (
     "Keep the types that it takes and returns, and convert them inside the method. Or keep the old method, and add the "
@@ -201,5 +201,4 @@ def _is_silenced(method: Method[Any, Any, Any]) -> bool:
         return False
 
     last_line = max(tree.lineno, tree.body[0].lineno - 1)
-    header = ast.Constant(None, lineno=function.__code__.co_firstlineno, end_lineno=last_line)
-    return is_line_silenced(Check.MIGRATION, function.__code__.co_filename, header)
+    return are_lines_silenced(Check.MIGRATION, function.__code__.co_filename, tree.lineno, last_line)

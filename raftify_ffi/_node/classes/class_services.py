@@ -9,7 +9,7 @@ from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
 from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
 from ..._replicated.api.classes import RUNNING
-from ..._replicated.api.nodes import Machine
+from ..._replicated.api.nodes import Machine, release_sources
 from ..final_snapshot import take_final_snapshot
 from ..leadership import Member
 from ..node_caller import NodeCaller
@@ -66,7 +66,8 @@ class ClassServices(StoreServices):
         if self._checks is not None:
             self._checks.begin(status.held_index, status.snapshot_index, host.finder.findings)
         machine.attach(host)
-        host.finder.check_source(machine.declared)
+        host.finder.check_handlers(machine.declared)
+        release_sources()
 
         if any(machine.facts.timed.values()) and node.directory is not None:
             self._contact = LeaderContact(node, machine, Path(node.directory))

@@ -9,6 +9,7 @@ from ..machine.machine import Machine
 from ..machine.queries import answer_local_query
 from ..size.estimate import TIME_SHARE
 from ..versions.schema import Change
+from ..versions.sources import release_sources
 
 __all__ = [
     "TIME_SHARE",
@@ -21,5 +22,6 @@ __all__ = [
     "ReplayChecks",
     "answer_local_query",
     "inactive_fields",
+    "release_sources",
     "with_hint",
 ]

@@ -197,8 +197,9 @@ class Activation:
         initial = None if state is machine.state else vars(state).copy()
         try:
             with reserve():
-                old, versions = machine.interface, machine.versions
-                await NextState(old, new, machine.state, versions, self._moment, log, self._before_method).build(state)
+                old, versions, moment = machine.interface, machine.versions, self._moment
+                calls = machine.node_host.mistake_checks.call_checks(new)
+                await NextState(old, new, machine.state, versions, moment, log, self._before_method, calls).build(state)
         except Exception as error:
             traceback.clear_frames(error.__traceback__)  # they hold the half-built state
             if initial is not None:

@@ -50,7 +50,7 @@ from .class_facts import ClassFacts, facts_of
 from .dispatch import Dispatcher
 from .host import MachineHost
 from .inactive_fields import Drafts, guard_fields
-from .mistake_checks import RowChecks
+from .mistake_checks import CallChecks, RowChecks
 from .out_of_memory import explain_held_rows, raise_out_of_memory
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
@@ -77,6 +77,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     watched: Watched
     #: Exists once there is a state.
     _dispatcher: Dispatcher
+    _call_check: CallChecks
     _row_check: RowChecks
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
@@ -169,7 +170,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def detach(self) -> None:
         """Called when the node has stopped. The state stays readable."""
         self.node_host = MachineHost()
-        self._row_check = RowChecks()  # the host's checks report to the node
+        self._call_check, self._row_check = CallChecks(), RowChecks()  # the host's checks report to the node
 
     def blank_copy(self) -> Machine:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
@@ -285,7 +286,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         has_inactive = self._has_inactive
         is_shared = has_inactive or bool(self.interface.parts)
         transactions = transactions_of(self.interface.layout) if self.interface.is_atomic else None
-        row_check = self._row_check
+        call_check, row_check = self._call_check, self._row_check
+        observes_calls = call_check.has_commands
         watches_rows = row_check.has_tables and not has_inactive  # a row does not store its inactive fields
 
         def apply(entry: bytes) -> bytes:
@@ -317,7 +319,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
                 command = (signature.signature if isinstance(signature, PartMethod) else signature).where
                 if command not in row_check.finished:
                     RUNNING.row_log = row_check.log
+            is_observed = observes_calls and signature.where not in call_check.finished
             try:
+                if is_observed:
+                    call_check.begin_command(signature.signature if isinstance(signature, PartMethod) else signature)
                 if transactions is None:
                     answer = signature.run(state, arguments)
                 else:
@@ -334,6 +339,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
                     RUNNING.moment = None
                     if has_inactive:
                         RUNNING.drafts = None
+                if is_observed:
+                    call_check.end()
             if watches_rows and row_check.log.uses:
                 row_check.after_command(command, state)
             if moment._changed is not None:
@@ -447,6 +454,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.alarmed.set()  # the state may have alarms that no command has set on this node
         self._attributes = len(state.__dict__)
         self._dispatcher = Dispatcher(interface, self.versions, self._moment, self.part_methods)
+        self._call_check = self.node_host.mistake_checks.call_checks(interface)
         self._row_check = self.node_host.mistake_checks.row_checks(interface)
         self.part_methods.clear()
         self.query_routes = Recent()

@@ -3,7 +3,28 @@
 from typing import Any
 
 from ..definition.interface import Interface
+from ..definition.signature import Signature
 from ..table.row_log import RowLog
+
+
+class CallChecks:
+    """Observes the calls that the methods of one class version make. This base class observes none."""
+
+    #: Whether any command may be observed.
+    has_commands = False
+
+    def __init__(self) -> None:
+        #: The methods that are no longer observed.
+        self.finished: set[str] = set()
+
+    def begin_command(self, command: Signature) -> None:
+        """Called before a command that is not in `finished`."""
+
+    def begin_activation(self, name: str) -> None:
+        """Called before `upgrade` or an `on_activation` method."""
+
+    def end(self) -> None:
+        """Called when that method has returned or raised."""
 
 
 class RowChecks:
@@ -27,6 +48,10 @@ class RowChecks:
 
 class MistakeChecks:
     """This base class checks nothing. `_checks/mistakes/finder.py` has the checks."""
+
+    def call_checks(self, interface: Interface) -> CallChecks:
+        """Called with each version that the machine enters or activates."""
+        return CallChecks()
 
     def row_checks(self, interface: Interface) -> RowChecks:
         """Called with each version and library format that the machine enters."""

@@ -32,6 +32,7 @@ from ..versions.class_checks import problems_of_upgrade
 from ..versions.history import Versions
 from .field_access import FieldAccess
 from .inactive_fields import Drafts, guard_fields, reset_added_fields
+from .mistake_checks import CallChecks
 from .row_defaults import row_defaults
 from .slices import Slices
 from .state_check import changed_fields, check_fields
@@ -52,7 +53,9 @@ class NextState:
         moment: Moment,
         log: UndoLog | None,
         before_method: Callable[[], None],
+        call_checks: CallChecks,
     ) -> None:
+        self._call_checks = call_checks
         self._before_method = before_method
         self._old = old
         self._new = new
@@ -128,13 +131,16 @@ class NextState:
     def _call(self, method: Callable[..., None], owner: Any, *arguments: Any) -> None:
         """Calls a method of the application, and notes which attributes it uses."""
         before = attributes_of(owner).copy()
+        where = f"{type(owner).__name__}.{getattr(method, '__name__', 'upgrade')}"
         if self._new.is_atomic:
             method = partial(run_in_activation, method)
         if self._postpones_tables:
             RUNNING.assigned_tables = self._access.tables
         try:
+            self._call_checks.begin_activation(where)
             self._access.call(method, owner, *arguments)
         finally:
+            self._call_checks.end()
             RUNNING.assigned_tables = None
 
         after = attributes_of(owner)

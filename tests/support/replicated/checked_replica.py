@@ -1,6 +1,7 @@
 """A `Replica` that looks for mistakes in its class, as a node does."""
 
 from raftify_ffi._checks.mistakes.finder import MistakeFinder
+from raftify_ffi._replicated.api.datastores import new_machine
 from raftify_ffi._replicated.machine.machine import Machine
 
 from .replica import Replica
@@ -8,12 +9,12 @@ from .replica import Replica
 
 class CheckedReplica(Replica):
     def _new_machine(self) -> Machine:
-        machine = super()._new_machine()
+        machine = new_machine(self._make())
         self._finder = MistakeFinder.without_node(machine)
         return machine
 
-    def check_source(self) -> None:
-        self._finder.check_source(self.machine.declared)
+    def check_handlers(self) -> None:
+        self._finder.check_handlers(self.machine.declared)
 
     async def check_shared_objects(self) -> None:
         await self._finder.check_shared_objects(self.state)

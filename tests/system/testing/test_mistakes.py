@@ -24,18 +24,17 @@ class Depot(Replicated):
     def __init__(self):
         self.rows, self.left, self.right = {1: []}, [], []
     @command
-    def stamp(self) -> float:
-        return time.time()
+    def stamp(self) -> bool:
+        return time.time() > 0
     @command
     def share(self) -> None:
         self.rows[1].append(1)
         self.left = self.right
     @command
     def find(self, name: str) -> int:
-        return self.left[hash(name) % 2]
+        return self.left[len(name)]
 """
 PROBLEMS = [
-    "Depot.find calls hash()",
     "Depot.stamp calls time.time()",
     "changed a row of Depot.rows",
     "in both Depot.left and Depot.right",
@@ -43,15 +42,10 @@ PROBLEMS = [
 ]
 
 
-@pytest.fixture(autouse=True)
-def _hashes_are_salted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-
-
 def test_check_issues_warnings_and_passes(load: Load) -> None:
     depot = load(PROGRAM).Depot
     with pytest.warns(CheckWarning) as caught:
-        check(depot, [call(depot.share), call(depot.find, "lamp")])
+        check(depot, [call(depot.stamp), call(depot.share), call(depot.find, "lamp")])
 
     assert len(caught) == len(PROBLEMS)
     for problem, warning in zip(PROBLEMS, caught):
@@ -64,6 +58,7 @@ async def test_rehearse_prints_warnings_and_passes(tmp_path: Path) -> None:
     config = quick_config(tmp_path, raft_config=QUICK_ELECTIONS, shutdown_snapshot_timeout=0)
     async with Raft.build(1, free_addrs(1)[0], depot(), config) as raft:
         await raft.wait_for(ready=True)
+        await raft.call(depot.stamp)
         await raft.call(depot.share)
         with pytest.raises(ApplyError):
             await raft.call(depot.find, "lamp")
@@ -72,3 +67,18 @@ async def test_rehearse_prints_warnings_and_passes(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     for problem in PROBLEMS:
         assert done.stderr.count(problem) == 1
+
+
+async def test_rehearse_observes_the_activation_of_a_new_version(tmp_path: Path) -> None:
+    depot = module_of(tmp_path / "old_depot.py", PROGRAM).Depot
+    hook = "    @on_activation(2)\n    def fill(self) -> None:\n        time.monotonic()\n"
+    program = PROGRAM.replace("(Replicated)", "(Replicated, version=2)").replace(
+        ", command", ", command, on_activation"
+    )
+    (tmp_path / "new_depot.py").write_text(program + hook)
+    async with Raft.build(1, free_addrs(1)[0], depot(), quick_config(tmp_path, raft_config=QUICK_ELECTIONS)) as raft:
+        await raft.call(depot.stamp)
+
+    done = await asyncio.to_thread(raftify_cli, tmp_path, "rehearse", "node-1", "--store", "new_depot:Depot")
+    assert done.returncode == 0, done.stderr
+    assert "Depot.fill calls time.monotonic()" in done.stderr

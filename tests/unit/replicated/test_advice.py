@@ -1,116 +1,14 @@
-"""The code in a warning or a refusal works when it is pasted."""
+"""The code in a refusal works when it is pasted."""
 
-import re
-import time
-from datetime import datetime
 from typing import Any
 
 import pytest
 
-from raftify_ffi._checks.mistakes import replacements
-from raftify_ffi._checks.mistakes.calls import find_calls
 from raftify_ffi._replicated.definition.replicated import versions_of
 from raftify_ffi._replicated.versions.schema import schema_changes, schema_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
-from support.replicated.replica import Replica, holder_of
-
-# ---- the clock and random values -------------------------------------------------------------------------------------
-
-CALLER = """
-import base64, functools, os, random, secrets, time, uuid, zlib
-import datetime as dt
-from datetime import timezone
-aware_now = functools.partial(datetime.now, timezone.utc)
-RESULTS = []
-class Desk(Replicated):
-    @command
-    def run(self, text: str, data: bytes) -> None:
-        items = [1, 2, 3]
-        value = CALL
-        RESULTS.append(value)
-"""
-CALLS = [
-    *(f"time.{name}{unit}()" for name in ("time", "monotonic", "perf_counter") for unit in ("", "_ns")),
-    "time.clock_gettime(time.CLOCK_REALTIME)",
-    *(f"time.{name}()" for name in ("gmtime", "localtime", "ctime", "asctime")),
-    "time.strftime('%Y')",
-    "date.today()",
-    "datetime.today()",
-    "datetime.now()",
-    "datetime.now(None)",
-    "datetime.utcnow()",
-    "datetime.now(timezone.utc)",
-    "datetime.now(tz=ZoneInfo('Asia/Tokyo'))",
-    "dt.date.today()",
-    "dt.datetime.now()",
-    "aware_now()",
-    "uuid.uuid1()",
-    "uuid4()",
-    "os.urandom(4)",
-    "random.random()",
-    "random.randbytes(4)",
-    "random.randint(a=1, b=6)",
-    "random.randrange(6)",
-    "random.randrange(1, 6)",
-    "random.randrange(0, 10, 2)",
-    "random.choice(seq=items)",
-    "random.choices(items)",
-    "random.choices(items, k=2)",
-    "random.sample(items, k=2)",
-    "random.shuffle(items)",
-    "random.uniform(1 + 1, 5)",
-    "random.getrandbits(4 + 4)",
-    "secrets.token_bytes()",
-    "secrets.token_hex(4)",
-    "secrets.token_urlsafe(16)",
-    "secrets.randbelow(6)",
-    "secrets.randbits(8)",
-    "secrets.choice(text)",
-    "hash(text)",
-    "hash(data)",
-]
-
-
-def result_of(module: Any) -> Any:
-    Replica(module.Desk).call(module.Desk.run, "text", b"data")
-    return module.RESULTS[0]
-
-
-def shape_of(value: Any) -> Any:
-    if isinstance(value, datetime):
-        return datetime, value.tzinfo
-    return type(value), len(value) if isinstance(value, (str, bytes, list, time.struct_time)) else None
-
-
-@pytest.mark.filterwarnings("ignore:.*utcnow:DeprecationWarning")
-@pytest.mark.parametrize("call", CALLS)
-def test_a_replacement_has_the_type_of_its_call(load: Load, monkeypatch: pytest.MonkeyPatch, call: str) -> None:
-    monkeypatch.setenv("PYTHONHASHSEED", "")
-    original = load(CALLER, {"CALL": call})
-    (finding,) = find_calls(versions_of(original.Desk)[1])
-    (replacement,) = re.findall(r"[Uu]se (.+?) instead", finding.text)
-
-    edited = load(CALLER, {"CALL": replacement})
-    assert shape_of(result_of(edited)) == shape_of(result_of(original))
-    assert find_calls(versions_of(edited.Desk)[1]) == []
-
-
-def test_every_replacement_is_tried() -> None:
-    tables = {"time": replacements.TIME_CONVERSIONS, "random": replacements.DRAWS, "secrets": replacements.SECRETS}
-    names = {f"{module}.{name}" for module, table in tables.items() for name in table}
-    assert names <= {call.partition("(")[0] for call in CALLS}
-
-
-@pytest.mark.parametrize(
-    "call", ["random.choices(items, weights=items)", "random.sample(items, 2, counts=items)", "random.randint(*items)"]
-)
-def test_a_call_without_an_equivalent_gets_no_replacement(load: Load, call: str) -> None:
-    (finding,) = find_calls(versions_of(load(CALLER, {"CALL": call}).Desk)[1])
-    assert "Compute the value from self.raft.random.random()" in finding.text
-
-
-# ---- added fields ----------------------------------------------------------------------------------------------------
+from support.replicated.replica import holder_of
 
 RECORDS = """
 import datetime as dt

@@ -353,14 +353,13 @@ def test_an_atomic_base_class_does_not_hide_the_handler_of_another_base(load: Lo
 @pytest.mark.parametrize(
     ("edit", "warning"),
     [
-        ({"cents += 10\n": "cents += int(time.time())\n"}, "Bank.on_alarm"),
         ({"def on_alarm": "async def on_alarm"}, "is async"),
         ({"cents += 10\n": "cents += 10\n        yield\n"}, "is a generator"),
     ],
 )
 def test_the_mistakes_of_on_alarm_are_still_found(load: Load, edit: dict[str, str], warning: str) -> None:
     replica = replica_of(load(BANK, edit))
-    replica.check_source()
+    replica.check_handlers()
     assert [text for text in replica.warnings() if warning in text]
 
 

@@ -66,7 +66,7 @@ def test_an_alarm_handler_that_never_runs_gets_one_warning(handler: Any, mistake
             self.offer = Offer()
 
     replica = CheckedReplica(Shop if is_part else Offer)
-    replica.check_source()
+    replica.check_handlers()
 
     if mistake is None:
         assert not replica.warnings()

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftify_ffi._checks.mistakes.calls import find_calls
 from raftify_ffi._replicated.definition.replicated import interface_of
+from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 
@@ -19,16 +19,10 @@ class Desk(Replicated):
     #field
     @command
     def stamp(self, name: str) -> None:
-        self.at = time.time()
+        self.at = float(time.time())
     #method
 """
-WITH_PART = {"#field": "#field\n    counters: kit.Counters"}
-WITH_MIGRATION = {
-    "class Desk(Replicated):": "class Old(Replicated, name='Desk'):\n    at: float = 0.0\n"
-    "class Desk(Replicated, version=2, before=Old):",
-    "self.at = time.time()": "pass",
-    "#method": "def upgrade(self, old):\n        self.at = time.time()",
-}
+WITH_PART = {"#field": "#field\n    counters: kit.Counters\n    def __init__(self): self.counters = kit.Counters()"}
 
 
 @pytest.mark.parametrize(
@@ -38,17 +32,19 @@ WITH_MIGRATION = {
         ({"(Replicated)": "(Timed)", "#method": "def on_alarm(self, name): ..."}, True),
         (WITH_PART, False),
         ({"(Replicated)": "(kit.Counters)"}, False),
-        (WITH_MIGRATION, False),
         ({"time.time()": "hash(name)"}, False),
     ],
-    ids=["plain", "timed", "part", "kit", "migration", "hash"],
+    ids=["plain", "timed", "part", "kit", "hash"],
 )
 def test_a_warning_about_a_call(
     load: Load, edit: dict[str, str], has_hint: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-    (finding,) = find_calls(interface_of(load(DESK, edit).Desk))
-    assert (HINT in finding.text) is has_hint
+    cls = load(DESK, edit).Desk
+    replica = CheckedReplica(cls)
+    replica.call(cls.stamp, "ann")
+    (warning,) = replica.warnings()
+    assert (HINT in warning) is has_hint
 
 
 @pytest.mark.parametrize(

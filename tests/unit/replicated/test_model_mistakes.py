@@ -4,9 +4,6 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._checks.mistakes.calls import find_calls
-from raftify_ffi._checks.mistakes.query_writes import find_query_writes
-from raftify_ffi._replicated.definition.replicated import versions_of
 from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -17,9 +14,6 @@ from pydantic import BaseModel, Field, field_validator, model_validator
 class Request(BaseModel):
     title: str = ""
     labels: list[str] = []
-
-class Numbered(Request):
-    number: UUID
 
 class Ticket(Request):
     id: UUID = Field(default_factory=uuid4, alias="number")
@@ -54,55 +48,41 @@ class Desk(Replicated):
         self.rows = {"a": Request()}
 
     @command
-    def run(self, request: Request, numbered: Numbered, fields: dict[str, str], at: datetime) -> None:
+    def run(self) -> None:
         pass  # run
-
-    @query
-    def ask(self) -> None:
-        pass  # ask
 """
 
 
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("Ticket()", "omits Ticket.id"),
-        ("Folder()", "omits Folder.first"),
-        ("Ticket(**request.model_dump())", "omits Ticket.id"),
-        ("Ticket.model_validate(request.model_dump(exclude_unset=True) | {'title': ''})", "omits Ticket.id"),
-        ("Ticket.model_validate(request, from_attributes=True)", "omits Ticket.id"),
-        ("Ticket.model_construct(title='')", "omits Ticket.id"),
+        ("Ticket()", "calls uuid.uuid4()"),
+        ("Folder()", "calls uuid.uuid4()"),
+        ("Ticket.model_validate({})", "calls uuid.uuid4()"),
+        ("Ticket.model_construct()", "calls uuid.uuid4()"),
         ("Note()", "calls datetime.now()"),
-        ("Note(created=at, due=at.date())", "calls date.today()"),
-        ("self.note.due = at.date()", "calls date.today()"),
-        ("Ticket(number=UUID(int=1), **request.model_dump())", None),
-        ("Ticket(**numbered.model_dump())", None),
-        ("Ticket(**fields)", None),
-        ("Ticket.model_validate({'number': UUID(int=1), **request.model_dump()})", None),
-        ("Note(created=at)", None),
-        ("Note.model_construct()", None),
-        ("self.note.text = ''", None),
+        ("Note(created=datetime.min).due = date.max", "calls date.today()"),
+        ("Ticket(number=UUID(int=1))", None),
+        ("Note(created=datetime.min)", None),
     ],
 )
 def test_default_factories_and_validators_that_a_command_runs(load: Load, line: str, expected: str | None) -> None:
-    statement = line if " = " in line else f"self.requests['a'].title = str({line})"
-    module = load(DESK, {"pass  # run": statement})
-    problems = [one.problem for one in find_calls(versions_of(module.Desk)[1])]
-    assert [expected in one for one in problems] == [True] if expected else not problems
+    module = load(DESK, {"pass  # run": line})
+    replica = CheckedReplica(module.Desk, format=7)
+    replica.call(module.Desk.run)
+
+    texts = replica.warnings()
+    assert [expected in one for one in texts] == [True] if expected else not texts
 
 
-@pytest.mark.parametrize(
-    ("line", "count"),
-    [
-        ("self.requests['a'].title = ''", 1),
-        ("self.requests['a'].labels.append('')", 1),
-        ("self.rows['a'].labels.append('')", 0),
-        ("self.requests['a'].model_copy(deep=True).labels.append('')", 0),
-    ],
-)
-def test_a_query_that_changes_a_model(load: Load, line: str, count: int) -> None:
-    module = load(DESK, {"pass  # ask": line})
-    assert len(find_query_writes(versions_of(module.Desk)[1])) == count
+@pytest.mark.parametrize("line", ["Ticket()", "Folder()", "Ticket.model_validate({})", "Ticket.model_construct()"])
+def test_a_comment_on_a_field_silences_its_default_factory(load: Load, line: str) -> None:
+    comment = "  # raftify: ignore[call]"
+    declaration = "default_factory=Ticket)" if line == "Folder()" else 'alias="number")'
+    module = load(DESK, {"pass  # run": line, declaration: declaration + comment})
+    replica = CheckedReplica(module.Desk, format=7)
+    replica.call(module.Desk.run)
+    assert replica.warnings() == []
 
 
 @pytest.mark.parametrize(
@@ -116,8 +96,7 @@ def test_a_query_that_changes_a_model(load: Load, line: str, count: int) -> None
     ],
 )
 async def test_a_changed_row_and_an_object_that_is_stored_twice(load: Load, line: str, expected: Any) -> None:
-    parameters = ", request: Request, numbered: Numbered, fields: dict[str, str], at: datetime"
-    module = load(DESK, {"pass  # run": line, parameters: ""})
+    module = load(DESK, {"pass  # run": line})
     replica = CheckedReplica(module.Desk, format=7)
     replica.call(module.Desk.run)
     await replica.check_shared_objects()

@@ -24,12 +24,12 @@ class Ticket(Replicated):
 
     @query
     def draw(self) -> int:
-        self.last += 1  # raftify: ignore[query]
+        self.last += 1
         return self.last
 
     @query
     def seat(self, name: str) -> int:
-        return self.seats.setdefault(name, 5)  # raftify: ignore[query]
+        return self.seats.setdefault(name, 5)
 
     @cached_property
     def shown(self) -> str:
