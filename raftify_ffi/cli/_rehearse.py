@@ -74,8 +74,6 @@ def rehearse(
     changes = None
     if old is not None:
         changes = review(new.described, old.described, accept_code, active)
-    for warning in changes.warnings if changes is not None else ():
-        _render.line(f"warning: {warning}", err=True)
     if changes is not None and not _render.wants_json(output):
         _print_changes(changes)
 

@@ -34,8 +34,6 @@ class Described(msgspec.Struct):
     obstacles: dict[int, str] = {}
     #: What a node would log about the class at its start.
     warnings: list[str] = []
-    #: The queries that may need `since=`, by the active version.
-    query_warnings: dict[int, list[str]] = {}
     #: By the version of an older class, the methods that fail while it is active, each with its message.
     failing_calls: dict[int, dict[str, str]] = {}
     #: The stored types of the versions that are datastores.
@@ -63,7 +61,6 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
         release,
         obstacles=dict(machine.facts.obstacles),
         warnings=alone.warnings(),
-        query_warnings=machine.query_warnings(),
         failing_calls=failing_calls(machine.declared),
         stored_types={number: own_schema(one.cls) for number, one in machine.declared.items() if one.is_datastore},
     )

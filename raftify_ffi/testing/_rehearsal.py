@@ -97,8 +97,6 @@ class Review:
     shared_modules: list[str]
     #: The commands for which the analysis cannot tell whether they need a marker.
     uninspected: list[str]
-    #: The queries that may need `since=`.
-    warnings: list[str]
 
 
 def load(store: str, against: str | None) -> tuple[Program, Program | None]:
@@ -148,7 +146,6 @@ def review(new: Described, old: Described, accept_code: str | None = None, activ
         unknown_source=new.release.source.unknown_reason or old.release.source.unknown_reason,
         shared_modules=shared_modules(new, old),
         uninspected=[name for name, verdict in verdicts.items() if verdict is Verdict.UNKNOWN],
-        warnings=new.query_warnings.get(active, []),
     )
 
 

@@ -162,17 +162,17 @@ class FieldAccess:
         """
         if self._log is None:
             return
-        mentioned = mentioned_names(function, [cls for _, cls, _ in self._owners])
+        mentioned = _mentioned_names(function, [cls for _, cls, _ in self._owners])
         uses_all = not mentioned.isdisjoint(_REFLECTION)
         yield from self._log.save(self.names if uses_all else self.names & mentioned)
 
 
-def mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) -> set[str]:
+def _mentioned_names(function: Callable[..., Any], classes: Iterable[type[Any]]) -> set[str]:
     """Returns the names in a function, and in the application's functions and methods that it names."""
-    return {name for one in mentioned_functions(function, classes) for name in _names_in(one.__code__)}
+    return {name for one in _mentioned_functions(function, classes) for name in _names_in(one.__code__)}
 
 
-def mentioned_functions(function: Callable[..., Any], classes: Iterable[type[Any]]) -> Iterator[types.FunctionType]:
+def _mentioned_functions(function: Callable[..., Any], classes: Iterable[type[Any]]) -> Iterator[types.FunctionType]:
     """Yields a function of the application, and the functions that it names, directly or through others."""
     members = [vars(base) for cls in classes for base in cls.__mro__]
     functions = [inspect.unwrap(function)]

@@ -54,7 +54,6 @@ from .mistake_checks import CallChecks, RowChecks
 from .out_of_memory import explain_held_rows, raise_out_of_memory
 from .queries import answer_query
 from .row_defaults import row_defaults, use_row_defaults
-from .unfilled_fields import UnfilledFields, unfilled_fields
 from .verdicts import frees_space, judge
 from .watch_index import Watched
 
@@ -114,8 +113,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self._attributes = len(state.__dict__)
         #: Whether the state has fields that the active version lacks.
         self._has_inactive = False
-        #: None unless a pending activation fills in such fields.
-        self.unfilled: UnfilledFields | None = None
         #: Set when a snapshot must replace the entry at which an upgrade failed. Otherwise a node with fixed code would
         #: succeed there on replay, and diverge from the others. Also set when a snapshot is needed to record the names
         #: of the enums, or the defaults of tables' rows.
@@ -421,10 +418,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         async with checked_afterwards(self.node_host.replay_checks, index):
             await self.activation.advance_to(version, index)
 
-    def query_warnings(self) -> dict[int, list[str]]:
-        """Describes the queries that may give wrong answers, by the active version in which they do."""
-        return {version: list(UnfilledFields(one).warnings()) for version, one in self.declared.items()}
-
     async def reload(self, chunks: AsyncIterator[bytes]) -> None:
         """Replaces the state with its own snapshot."""
         reading = Reading(self.declared, self._moment)
@@ -448,7 +441,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.interfaces, self._moment._format = in_format(self.declared, interface.format), interface.format
         self._moment._strict, self._moment.version = self.versions.strict, interface.version
         self._has_inactive = guard_fields(interface)
-        self.unfilled = unfilled_fields(interface) if self._has_inactive else None
         for warning in warnings_of(interface):
             self.warn_once(warning, warning)
         self.alarmed.set()  # the state may have alarms that no command has set on this node

@@ -34,11 +34,6 @@ def _run_query(
     ended: Callable[[], None] | None,
 ) -> bytes:
     """Runs a query, and calls `ended` once it no longer needs the state."""
-    if (unfilled := machine.unfilled) is not None:
-        warning = unfilled.warning(signature.signature if isinstance(signature, PartMethod) else signature)
-        if warning:
-            machine.warn_once(warning, warning)
-
     RUNNING.asks = True
     RUNNING.reservation = reservation = Reservation(machine.work, ended is not None)
     try:

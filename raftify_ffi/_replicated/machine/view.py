@@ -12,7 +12,6 @@ from ..size.estimate import StateSize
 from ..versions.history import Versions
 from .activation import Activation
 from .host import MachineHost
-from .unfilled_fields import UnfilledFields
 
 
 class MachineView(Protocol):
@@ -26,7 +25,6 @@ class MachineView(Protocol):
 
     state: Replicated
     has_begun: bool
-    unfilled: UnfilledFields | None
     part_methods: Recent
 
     size: StateSize
@@ -40,5 +38,3 @@ class MachineView(Protocol):
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod: ...
 
     def forget_strays(self) -> None: ...
-
-    def warn_once(self, key: str, text: str) -> None: ...

@@ -34,10 +34,6 @@ class Archive(Replicated):
     def count(self) -> int:
         return self.total
 
-    @query
-    def count_or_length(self) -> int:
-        return self.total or len(self.closed)
-
 
 def numbers_of(desk: Desk, owner: str) -> list[int]:
     return [number for (_, number), _ in desk.by_owner.scan(prefix=(owner,))]
@@ -47,7 +43,6 @@ class Desk(Replicated, version=2):
     owners: Table[int, str]
     archive: Archive
     by_owner: Annotated[Table[tuple[str, int], None], Since(2)]
-    limit: Annotated[int, Since(2)] = 10
     has_index: Annotated[bool, Since(2)] = False
 
     def __init__(self) -> None:
@@ -64,27 +59,15 @@ class Desk(Replicated, version=2):
     def fill_index(self) -> None:
         for number, owner in self.owners.items():
             self.by_owner[owner, number] = None
-        self.has_index = len(self.owners) <= self.limit
+        self.has_index = True
 
     @query
     def direct(self, owner: str) -> list[int]:
-        return [number for (_, number), _ in self.by_owner.scan(prefix=(owner,))]
-
-    @query
-    def through_helper(self, owner: str) -> list[int]:
-        return [number for number in numbers_of(self, owner) if number in self.owners]
+        return numbers_of(self, owner)
 
     @query
     def is_indexed(self) -> bool:
         return self.has_index
-
-    @query
-    def archived(self) -> int:
-        return self.archive.count()
-
-    @query
-    def with_fallback(self, owner: str) -> list[int]:
-        return numbers_of(self, owner) or [number for number, one in self.owners.items() if one == owner]
 
     @query
     def versioned(self, owner: str) -> list[int] | None:
@@ -94,11 +77,3 @@ class Desk(Replicated, version=2):
     @query(since=2)
     def marked(self, owner: str) -> list[int]:
         return numbers_of(self, owner)
-
-    @query
-    def summary(self) -> dict[str, int]:
-        return {"by_owner": len(self.owners)}
-
-    @query
-    def current_limit(self) -> int:
-        return self.limit
