@@ -37,14 +37,14 @@ def rehearse(
     For a datastore, say whether a restart is enough. The exit code is 1 if the release lacks a migration that it needs.
     With DIR, also decode every row; the exit code is 1 if one cannot be decoded. DIR may also be a backup.
 
-    Warnings go to stderr, and do not change the exit code. They name the mistakes that a node would warn about, and the
-    methods whose calls a migration breaks until its activation.
+    Warnings go to stderr, and do not change the exit code. They name the mistakes that a node would warn about in the
+    replayed commands and the activation.
 
     To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
     DIR, and the node may be running.
     """
     from ..testing._process import ProcessFailed
-    from ..testing._rehearsal import calls_failing_until_activation, load, rehearse, review, review_datastore
+    from ..testing._rehearsal import load, rehearse, review, review_datastore
 
     if directory is None and against is None:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
@@ -63,10 +63,6 @@ def rehearse(
         _render.line(f"warning: {warning}", err=True)
 
     active = found.version if found else 0
-    # The application may avoid these calls until the activation, so they are no reason to fail.
-    for warning in calls_failing_until_activation(new.described, old.described if old else None, active):
-        _render.line(f"warning: {warning}", err=True)
-
     compared = None if old is None else review_datastore(new.described, old.described, active)
     if compared is not None or (found is not None and _is_about_datastore(found)):
         return report_deployment(compared, found, output)

@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 
 from .._checks.releases.hashing.fingerprint import fingerprint_of
-from .._checks.releases.migrated_calls import failing_calls
 from .._checks.releases.release import Release, release_of
 from .._checks.releases.source_reader import source_digests_of
 from .._replicated.api.datastores import OwnSchema, own_schema
@@ -34,8 +33,6 @@ class Described(msgspec.Struct):
     obstacles: dict[int, str] = {}
     #: What a node would log about the class at its start.
     warnings: list[str] = []
-    #: By the version of an older class, the methods that fail while it is active, each with its message.
-    failing_calls: dict[int, dict[str, str]] = {}
     #: The stored types of the versions that are datastores.
     stored_types: dict[int, OwnSchema] = {}
 
@@ -61,7 +58,6 @@ async def describe(factory: Callable[[], Any], request: Describe) -> Described:
         release,
         obstacles=dict(machine.facts.obstacles),
         warnings=alone.warnings(),
-        failing_calls=failing_calls(machine.declared),
         stored_types={number: own_schema(one.cls) for number, one in machine.declared.items() if one.is_datastore},
     )
 

@@ -162,20 +162,6 @@ def _assumed_version(new: Release, old: Release) -> int:
     return newest if newest in old.schemas else max(old.schemas)
 
 
-def calls_failing_until_activation(new: Described, old: Described | None, active: int = 0) -> list[str]:
-    """Describes the methods that a pending migration breaks. `active` has the same default as in `review`."""
-    if not active:
-        if new.release is None or old is None or old.release is None:
-            return []
-        active = _assumed_version(new.release, old.release)
-
-    messages: dict[str, str] = {}
-    for version, methods in sorted(new.failing_calls.items(), reverse=True):
-        if version >= active:
-            messages |= methods
-    return list(messages.values())
-
-
 def review_datastore(new: Described, old: Described, active: int = 0) -> Deployment | None:
     """Like `review`, which covers the case that this returns None for: the active version is deterministic."""
     if new.release is None or old.release is None:

@@ -18,7 +18,6 @@ class Check(enum.Enum):
 
     CALL = "call"
     HANDLER = "handler"
-    MIGRATION = "migration"
     REPLAY = "replay"
     SHARED = "shared"
     ROW = "row"

@@ -5,7 +5,6 @@
 - `release.py`: a release's identity, which consists of those two, and its announcement.
 - `policy.py`: where two releases may differ. `cluster_check.py`: which member gives way if they do.
 - `comparison.py`, `refusals.py` and `reports.py`: the differences in words, with advice.
-- `migrated_calls.py`: the methods that a migration breaks until its activation.
 - `record.py`: the file `code.json`.
 - `log_replay.py`: replaying a log without a node. `dry_run.py`: comparing that with recorded hashes.
 

@@ -75,37 +75,6 @@ async def test_a_default_may_change_once_a_snapshot_covers_its_activation(load: 
     assert answer(rehearse(tmp_path, new, old, "node-1"))["difference"] is None
 
 
-RENAMED = """
-@dataclass
-class Total:
-    FIELD: int
-class Counter(Replicated, version=1):
-    value: int = 0
-    @command
-    def add(self) -> Total: return Total(self.value)
-"""
-
-
-async def test_a_migration_that_breaks_calls_gets_a_warning_until_it_is_active(load: Load, tmp_path: Path) -> None:
-    old = load(RENAMED, {"FIELD": "count"})
-    before = {
-        "@dataclass": f"import {old.__name__}\n@dataclass",
-        "version=1": f"version=2, before={old.__name__}.Counter",
-    }
-    new = load(RENAMED, {"FIELD": "amount"}, before)
-    await run(tmp_path, old)
-
-    for directory in ((), ("node-1",)):
-        done = rehearse(tmp_path, new, old, *directory)
-        assert done.returncode == 0, done.stderr
-        assert "warning: calls of `Counter.add` fail while version 1 is active" in done.stderr
-
-    later = load(RENAMED, {"FIELD": "amount"}, before)
-    done = rehearse(tmp_path, later, new)
-    assert answer(done)["unmarked"] == []
-    assert "Counter.add" not in done.stderr
-
-
 def difference(done: Any) -> dict[str, Any]:
     assert done.returncode == 1, done.stderr
     return dict(json.loads(done.stdout)["difference"])
