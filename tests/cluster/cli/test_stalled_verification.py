@@ -68,7 +68,7 @@ async def upgraded_to(classes, directory):
     async with nodes_at(directory, peers, lambda _: Counter()) as rafts:
         await rafts[0].call(Counter.add)
 
-    config = quick_config(directory, shutdown_snapshot_timeout=0)
+    config = quick_config(directory, shutdown_snapshot_timeout=0, changed_code="report")
     async with AsyncExitStack() as stack:
         built = [Raft.build(node_id, addr, classes[node_id - 1](), config, peers) for node_id, addr in peers.items()]
         rafts = [await stack.enter_async_context(raft) for raft in built]
