@@ -2,7 +2,7 @@
 
 import asyncio
 import copy
-from collections.abc import Awaitable, Collection
+from collections.abc import Collection
 from typing import Any
 
 
@@ -111,18 +111,3 @@ async def despite_cancellation(task: asyncio.Future[None]) -> None:
     task.result()
     if cancellation is not None:
         raise cancellation
-
-
-async def within_seconds[T](limit: float | None, work: Awaitable[T]) -> T:
-    """Returns the result of `work`, or cancels it after `limit` seconds and raises `asyncio.TimeoutError`.
-
-    Use this instead of `asyncio.wait_for`. Before Python 3.12, that function swallows a cancellation that arrives
-    just as the work finishes.
-    """
-    task = asyncio.ensure_future(work)
-    if not await finishes(task, limit):
-        raise TimeoutError
-    try:
-        return task.result()
-    finally:
-        del task, work  # they hold the error, whose traceback holds this frame

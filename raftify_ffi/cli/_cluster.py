@@ -15,7 +15,7 @@ from .._model.credentials import Credentials
 from .._model.paths import check_not_key_text
 from .._model.tls import TlsConfig
 from .._model.url import is_url
-from .._util.cancel_scope import cancel_all, within_seconds
+from .._util.cancel_scope import cancel_all
 from . import _endpoints
 from ._exit import CliError, ExitCode, InvalidAddress, InvalidUsage, one_line
 
@@ -101,7 +101,8 @@ async def probe(addr: str, timeout: float) -> None:
     its deadline, which suits an application but not a person who mistyped a port."""
     host, port = parse_addr(addr)
     try:
-        _, writer = await within_seconds(timeout, asyncio.open_connection(host, port))
+        async with asyncio.timeout(timeout):
+            _, writer = await asyncio.open_connection(host, port)
     except TimeoutError as error:
         raise CliError(
             f"{addr}: no answer within {timeout:g} s; check the address and the network, or raise --timeout",

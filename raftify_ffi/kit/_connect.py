@@ -5,7 +5,7 @@ from copy import copy
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Any, overload
+from typing import Any, Self, overload
 
 from .._calls.caller import Caller, Cluster, caller_of
 from .._calls.calls import Path
@@ -79,7 +79,7 @@ class Shared:
         self._senders: dict[int, tuple[Keeper, DictCalls, QueueCalls, Waiters, Publisher]] = {}
         self._configure(DEFAULT, 0)
 
-    def _configure[S: Shared](self: S, limit: Timeout, headroom: int) -> S:
+    def _configure(self, limit: Timeout, headroom: int) -> Self:
         self._limit, self._headroom = limit, headroom
         if self._headroom not in self._senders:
             part = self._shared_part
@@ -93,7 +93,7 @@ class Shared:
         self._keeper, self._dicts, self._queues, self._waiters, self._publisher = self._senders[self._headroom]
         return self
 
-    def _copy[S: Shared](self: S, limit: Timeout, headroom: int) -> S:
+    def _copy(self, limit: Timeout, headroom: int) -> Self:
         return copy(self)._configure(limit, headroom)
 
     def _part(self, name: str) -> PartProxy:
@@ -104,7 +104,7 @@ class Shared:
         """Like `_part`, but without the deadline of this copy, for the helpers that all copies share."""
         return PartProxy(self._caller, Path(self._paths.get(name, (name,))), DEFAULT, self._breaker, self._headroom)
 
-    def within[S: Shared](self: S, timeout: Duration | None) -> S:
+    def within(self, timeout: Duration | None) -> Self:
         """Returns a copy whose calls have a deadline, in seconds or None for no limit.
 
         The deadline also limits the wait for a lock, a job and so on, unless that has its own `timeout`. It does not
@@ -118,7 +118,7 @@ class Shared:
         milliseconds(timeout)
         return self._copy(timeout, self._headroom)
 
-    def with_headroom[S: Shared](self: S, share: float = 1.0) -> S:
+    def with_headroom(self, share: float = 1.0) -> Self:
         """Returns a copy whose writes may exceed a quota by up to an eighth, which is its headroom.
 
         Use it for the writes that a worker needs in order to finish a job, so that a full cluster can be drained.

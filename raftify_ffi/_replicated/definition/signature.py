@@ -6,7 +6,6 @@ import functools
 import inspect
 import traceback
 from collections.abc import Callable, Iterable, Mapping
-from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
@@ -116,8 +115,8 @@ class Signature:
             class_name=class_name,
             function=function,
             frees_space=frees_space,
-            parameters=MappingProxyType({one.name: one for one in parameters}),
-            kinds=MappingProxyType(kinds),
+            parameters=frozendict({one.name: one for one in parameters}),
+            kinds=frozendict(kinds),
             result_kind=result,
             result=result_codec.read_result,
             is_complete_result=result_codec.is_complete,
@@ -168,8 +167,8 @@ class Signature:
         result, answer = older.at(declared.result_kind, version), declared._answer
         return dataclasses.replace(
             declared,
-            parameters=MappingProxyType({name: declared.parameters[name] for name in kinds}),
-            kinds=MappingProxyType(kinds),
+            parameters=frozendict({name: declared.parameters[name] for name in kinds}),
+            kinds=frozendict(kinds),
             result_kind=result,
             _answer=functools.partial(_older_answer, answer, result.hidden) if result.hidden else answer,
             _origin=declared,

@@ -100,7 +100,6 @@ class World:
             client.call_later(CANCEL_GRACE_S, self._check_cancelled, client, task, self.now)
 
     def _check_cancelled(self, client: Client, task: asyncio.Task, cancelled_at: float) -> None:
-        # Python 3.10 merges two cancellations of the same turn, such as this one and that of a lost lease.
         if client.resumed_at < cancelled_at:
             assert task.done(), f"{client.name} has swallowed a cancellation: {task}"
 
