@@ -10,11 +10,6 @@ from .._ffi.durations import to_seconds
 from . import _endpoints
 
 
-def _address(name: str, **settings: Any) -> Callable[[Any], Any]:
-    # In click 8.1.2, a decorator forgets its `cls` after the first use, so each command needs a new one.
-    return lambda command: click.argument(name, cls=_endpoints.Address, **settings)(command)
-
-
 def combined[F: Callable[..., Any]](*decorators: Callable[[F], F]) -> Callable[[F], F]:
     def apply(function: F) -> F:
         for decorator in reversed(decorators):
@@ -75,8 +70,8 @@ node_id_type = NodeId(min=1, max=2**64 - 1)
 online = combined(timeout_option, output_option)
 #: The address of any member; the leader is found from there. Several may be given, separated by commas, in case one
 #: is down. It must be the command's first argument. The user may omit it, but the command always receives one.
-any_node = combined(_endpoints.option, _address("addr", metavar="[ADDR]"))
-nodes = combined(_endpoints.option, _address("addrs", metavar="[ADDR]...", nargs=-1))
+any_node = combined(_endpoints.option, click.argument("addr", cls=_endpoints.Address, metavar="[ADDR]"))
+nodes = combined(_endpoints.option, click.argument("addrs", cls=_endpoints.Address, metavar="[ADDR]...", nargs=-1))
 
 
 #: Command settings that put options before ADDR, so that values such as `-5` need no quoting.

@@ -1,11 +1,7 @@
 from django.db.models import F
+from django.tasks import task
 
 from .models import Order, Product
-
-try:
-    from django.tasks import task
-except ImportError:  # Django 5.2
-    from django_tasks import task
 
 
 @task

@@ -21,7 +21,7 @@ from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .compare import is_frozen
 from .generics import open_parameters
 from .json_type import JsonType
-from .model_fields import UNIONS, model_fields, outdated_pydantic
+from .model_fields import UNIONS, model_fields
 from .table_types import TableBacked
 from .type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, bare, constraints, has_models, type_info, with_json
 
@@ -208,8 +208,6 @@ class _TypeWalk:
                 f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
                 f"`one: {name}`, `many: dict[str, {name}]`"
             )
-        if hasattr(named, "__fields_set__"):
-            raise outdated_pydantic(name)
         advice = _REPLACEMENTS.get(origin, _advice_for_model_field(name) if is_in_model else NOT_STATE_ADVICE)
         raise TypeError(
             f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
@@ -256,7 +254,7 @@ class _TypeWalk:
                 raise TypeError(
                     f"{cls.__name__} is an attrs class, which is not supported; use a dataclass or a msgspec.Struct"
                 )
-            if any(hasattr(cls, marker) for marker in ("__pydantic_validator__", "__pydantic_model__")):
+            if hasattr(cls, "__pydantic_validator__"):
                 self.warnings.append(
                     f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
                     "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"

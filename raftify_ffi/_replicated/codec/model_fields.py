@@ -18,7 +18,6 @@ from .defaults import is_constant_factory
 from .json_type import Json
 from .since import Since
 
-OLDEST_PYDANTIC: Final = (2, 9)
 UNIONS: Final = (Union, types.UnionType)
 
 #: Constraints by their names, and two facts that cancel some of them: the field's "default", and `_CASE_OPTIONS`.
@@ -65,7 +64,7 @@ def model_fields(cls: Any) -> list[ModelField]:
     """Returns the fields of a model in the order of their declaration."""
     fields = []
     for name, field in cls.model_fields.items():
-        annotation = _with_metadata(_resolved(field.annotation, cls), field.metadata)
+        annotation = _with_metadata(field.annotation, field.metadata)
         factory = field.default_factory or msgspec.NODEFAULT
         default = msgspec.NODEFAULT if field.is_required() or field.default_factory else field.default
         if type(default) in (list, dict, set) and not default:
@@ -83,26 +82,11 @@ def _with_metadata(annotation: Any, metadata: Sequence[Any]) -> Any:
     return Annotated[arguments] if metadata else annotation
 
 
-def _resolved(annotation: Any, cls: Any) -> Any:
-    """On Python 3.10, pydantic leaves the string in an annotation such as `list["Line"]`."""
-    if not isinstance(annotation, str):
-        return with_arguments(annotation, lambda inner: _resolved(inner, cls))
-
-    holder = type("Holder", (), {"__annotations__": {"field": annotation}})
-    for base in cls.__mro__:
-        module = getattr(sys.modules.get(base.__module__), "__dict__", {})
-        with suppress(NameError):
-            return typing.get_type_hints(holder, module, {base.__name__: base}, include_extras=True)["field"]
-    return annotation
-
-
 def prepare_model(cls: Any) -> None:
     """Resolves a model's forward references. Raises `TypeError` unless its instances are nothing but their fields."""
     import pydantic
 
     name = cls.__name__
-    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < OLDEST_PYDANTIC:
-        raise outdated_pydantic(name)
     if cls is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields to store; name your own model")
     if cls.__pydantic_generic_metadata__["parameters"]:
@@ -131,14 +115,6 @@ def prepare_model(cls: Any) -> None:
 
     if not cls.__pydantic_complete__:
         cls.model_rebuild()
-
-
-def outdated_pydantic(name: str) -> TypeError:
-    oldest = ".".join(map(str, OLDEST_PYDANTIC))
-    return TypeError(
-        f"{name} is a model of a pydantic older than {oldest}, which is not supported; run "
-        f"`pip install 'pydantic>={oldest}'`, and derive it from pydantic.BaseModel"
-    )
 
 
 def is_json_value(annotation: Any) -> bool:

@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import parse_qs, urlparse
 
-from ..._ffi.logs import package_logger
 from ..._model.url import SCHEMES
 
 _ENGINE: Final = "raftify_ffi.contrib.django.db"
@@ -17,9 +16,6 @@ _ENGINE: Final = "raftify_ffi.contrib.django.db"
 def _register_with_dj_database_url() -> None:
     import dj_database_url
 
-    if not hasattr(dj_database_url, "register"):  # its parser would also drop all nodes but one
-        text = "raftify:// URLs require dj-database-url 3.0 or later; run `pip install --upgrade dj-database-url`"
-        return package_logger("raftify.django").warning(text)
     for scheme in SCHEMES:
         dj_database_url.register(scheme, _ENGINE)
 

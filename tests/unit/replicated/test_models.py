@@ -432,12 +432,6 @@ def test_an_unsupported_model_is_rejected_with_the_way_out(annotation: Any, mess
         holder_of(annotation)
 
 
-def test_an_older_pydantic_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pydantic, "VERSION", "2.8.2")
-    with pytest.raises(TypeError, match=r"pip install 'pydantic>=2\.9'"):
-        holder_of(Line)
-
-
 def test_use_enum_values_is_harmless_without_enums() -> None:
     assert analyze_type(with_field(Order, use_enum_values=True)).models
 
