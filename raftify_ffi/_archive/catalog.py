@@ -11,7 +11,6 @@ from typing import BinaryIO, Final
 
 from .._errors import CorruptData, FormatTooNew, InvalidConfig
 from .._model.paths import expand_path, unquoted
-from .._util.extras import install_command
 from .destination import Destination
 from .directory import Directory
 from .layout import ROOT, Base, Chunk, Mark, Period, Skew, key_of
@@ -32,7 +31,7 @@ def open_destination(location: str | os.PathLike[str]) -> Destination:
     if scheme[1].lower() != "s3":  # the rest of the URL may have credentials
         raise InvalidConfig(f"an archive cannot be at a {scheme[1]}:// URL; use a directory or s3://bucket/prefix")
     if find_spec("obstore") is None:
-        raise InvalidConfig(f"an archive in S3 needs obstore; install it with: {install_command('s3')}")
+        raise InvalidConfig("an archive in S3 needs obstore; install it with: pip install obstore")
     from .s3 import S3
 
     return S3(text)

@@ -279,7 +279,6 @@ class Bridge:
             if self.closed:
                 return False
             self.closed = True
-        self.queue.stop()
         self._on_end()
         return True
 
@@ -295,7 +294,7 @@ class Bridge:
         openings = list(self._openings)
         for opening in openings:
             opening.abandon()
-        if all(opening.wait(timeout) for opening in openings) and self.queue.end_thread():
+        if all(opening.wait(timeout) for opening in openings):
             self.runtime.free()
             self.queue.free()
 

@@ -9,7 +9,6 @@ Invariants:
 
 import asyncio
 import struct
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -17,7 +16,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
-from .._util.threads import EXIT_TIMEOUT_S, Thread, start_daemon, tell
 from .constants import EVENT_COMPLETION
 from .gil import ADDRESS, keeping_gil
 from .library import call, ffi, lib
@@ -64,27 +62,16 @@ class Queue:
     """Wraps a library queue, and wakes the event loop when it has records."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_readable: Callable[[], None]) -> None:
+        """The event loop calls `on_readable` when records are available. It must call `take`."""
         self._loop = loop
-        #: Called on the event loop when records are available. It must call `take`.
-        self._on_readable = on_readable
         self._events = ffi.new("raftify_event[]", _MAX_BATCH_EVENTS)
         self._view = ffi.buffer(self._events)
-        self._stopped = False
-        #: A thread that waits for records if the event loop cannot watch a file descriptor (the Windows proactor loop).
-        #: It polls again only after a `take`, so there is still one wake-up per batch.
-        self._thread: Thread | None = None
-        self._taken = threading.Event()
+        slot = ffi.new("raftify_queue **")
+        call(lib.raftify_queue_new, lib.RAFTIFY_WAKE_FD, ffi.NULL, ffi.NULL, ffi.NULL, slot)
         #: The raw queue pointer, for library functions that post to the queue.
-        self.raw = _new_queue(lib.RAFTIFY_WAKE_FD)
-        self._descriptor: int | None = lib.raftify_queue_fd(self.raw)
-        try:
-            loop.add_reader(self._descriptor, on_readable)
-        except NotImplementedError:
-            lib.raftify_queue_free(self.raw)
-            self.raw = _new_queue(lib.RAFTIFY_WAKE_NONE)
-            self._descriptor = None
-            self._taken.set()
-            self._thread = start_daemon(self._wait_for_records, "raftify-queue")
+        self.raw = slot[0]
+        self._descriptor: int = lib.raftify_queue_fd(self.raw)
+        loop.add_reader(self._descriptor, on_readable)
         #: Moves up to a given number of records into `_events`, and returns their number.
         self._drain = partial(_drain, int(ffi.cast(ADDRESS, self.raw)), int(ffi.cast(ADDRESS, self._events)))
 
@@ -116,42 +103,11 @@ class Queue:
             append(Record(token, index, term, payload, source, kind, status, number, version))
         if is_large:
             self._drain(0)
-        if self._thread is not None:
-            self._taken.set()
-
-    def _wait_for_records(self) -> None:
-        # Both waits are short, so that the thread notices `stop` promptly.
-        while not self._stopped:
-            if not self._taken.wait(0.2) or lib.raftify_queue_wait(self.raw, 200) != 0:
-                continue
-            self._taken.clear()
-            if not tell(self._loop, self._on_readable):
-                return
 
     def unwatch(self) -> None:
         """Stops waking the event loop. Called on its thread."""
-        if self._descriptor is not None and not self._loop.is_closed():
+        if not self._loop.is_closed():
             self._loop.remove_reader(self._descriptor)
-
-    def stop(self) -> None:
-        """Tells the waiting thread to exit. Thread-safe."""
-        self._stopped = True
-
-    def end_thread(self) -> bool:
-        """Joins the waiting thread after `stop`.
-
-        Returns False if it is still inside the library, in which case the queue must not be freed.
-        """
-        if self._thread is None:
-            return True
-        self._thread.join(EXIT_TIMEOUT_S)
-        return not self._thread.is_alive()
 
     def free(self) -> None:
         lib.raftify_queue_free(self.raw)
-
-
-def _new_queue(wake: int) -> Any:
-    slot = ffi.new("raftify_queue **")
-    call(lib.raftify_queue_new, wake, ffi.NULL, ffi.NULL, ffi.NULL, slot)
-    return slot[0]

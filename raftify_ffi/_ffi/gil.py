@@ -1,23 +1,16 @@
 """Calls C functions that return immediately without releasing the GIL, as an extension module would.
 
 cffi and Python's own I/O release the GIL for every call. If another thread is computing, it then takes a switch interval,
-5 ms by default, to get it back. ctypes has a calling convention that keeps it. On a Python without ctypes, these calls
-release it like any other.
+5 ms by default, to get it back. ctypes has a calling convention that keeps it.
 """
 
-import os
+import ctypes
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from .library import ffi
 
-try:
-    import ctypes
-
-    _libc: Any = ctypes.PyDLL(None)
-except ImportError, OSError:
-    _libc = None
+_libc: Final = ctypes.PyDLL(None)
 
 #: `int(ffi.cast(ADDRESS, pointer))` is a pointer's address. It does not keep the memory alive.
 ADDRESS: Final = ffi.typeof("uintptr_t")
@@ -36,9 +29,6 @@ def keeping_gil(function: Any) -> Callable[..., int]:
         ADDRESS.cname if declared.kind == "pointer" and declared.cname != _BYTES else declared.cname
         for declared in (signature.result, *signature.args)
     )
-    if _libc is None:
-        return ffi.cast(f"{result}(*)({', '.join(parameters)})", function)  # type: ignore[no-any-return]
-
     types: dict[str, Any] = {
         _BYTES: ctypes.c_char_p,
         ADDRESS.cname: ctypes.c_void_p,
@@ -54,17 +44,9 @@ def keeping_gil(function: Any) -> Callable[..., int]:
 
 def write_byte(descriptor: int) -> None:
     """Writes a byte to a non-blocking pipe, unless it is full."""
-    if _libc is None:
-        with suppress(BlockingIOError):
-            os.write(descriptor, b"\0")
-    else:
-        _libc.write(descriptor, b"\0", ctypes.c_size_t(1))
+    _libc.write(descriptor, b"\0", ctypes.c_size_t(1))
 
 
 def discard_bytes(descriptor: int) -> None:
     """Reads once from a non-blocking pipe."""
-    if _libc is None:
-        with suppress(BlockingIOError):
-            os.read(descriptor, _READ_BYTES)
-    else:
-        _libc.read(descriptor, (ctypes.c_char * _READ_BYTES)(), ctypes.c_size_t(_READ_BYTES))
+    _libc.read(descriptor, (ctypes.c_char * _READ_BYTES)(), ctypes.c_size_t(_READ_BYTES))

@@ -1,9 +1,10 @@
 """Manages the memory of the process.
 
-It makes glibc return freed memory to the system. With another C library, or without ctypes, that does nothing. It also
+It makes glibc return freed memory to the system. With another C library, that does nothing. It also
 keeps a reserve, so that a restore that runs out of memory fails while the process can still report it.
 """
 
+import ctypes
 import errno
 import mmap
 import threading
@@ -25,9 +26,7 @@ _RESERVE_BYTES: Final = 4 << 20
 
 def release_free_memory() -> None:
     """Returns the memory that is free now, such as a restore's buffers."""
-    with suppress(ImportError, AttributeError, OSError):
-        import ctypes
-
+    with suppress(AttributeError):  # only glibc has it
         ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
 
 
@@ -37,9 +36,7 @@ def unmap_large_buffers() -> None:
     By default glibc keeps freed buffers of up to 32 MiB, in a separate heap for each thread. A few large commands would
     then cost a node hundreds of megabytes permanently.
     """
-    with suppress(ImportError, AttributeError, OSError):
-        import ctypes
-
+    with suppress(AttributeError):  # only glibc has it
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(_M_MMAP_THRESHOLD, _LARGE_BUFFER_BYTES)
         mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BUFFER_BYTES)
@@ -50,9 +47,7 @@ def use_small_threads() -> None:
     its peak size, and `RLIMIT_DATA` counts that and the whole stack.
     """
     threading.stack_size(_SMALL_STACK_BYTES)
-    with suppress(ImportError, AttributeError, OSError):
-        import ctypes
-
+    with suppress(AttributeError):  # only glibc has it
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 

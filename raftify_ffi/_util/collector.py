@@ -1,9 +1,10 @@
 """Keeps bulk work from triggering long pauses of Python's cyclic garbage collector."""
 
+import ctypes
 import gc
 import os
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -11,16 +12,7 @@ from typing import Any, Final
 _PAUSE_THRESHOLD: Final = 200_003
 
 
-def _find_untrack() -> Callable[[object], None]:
-    try:
-        import ctypes
-
-        return ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-    except ImportError, AttributeError:  # this build of Python does not expose its C API
-        return lambda _: None
-
-
-_untrack: Final = _find_untrack()
+_untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
 
 
 def untracked(items: Iterable[Any]) -> Sequence[Any]:

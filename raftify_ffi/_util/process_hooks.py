@@ -39,5 +39,4 @@ def _run_fork_handlers() -> None:
 
 def register() -> None:
     atexit.register(_exit_handlers.close)
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=_run_fork_handlers)
+    os.register_at_fork(after_in_child=_run_fork_handlers)

@@ -29,13 +29,13 @@ _running: set[Thread] = set()
 
 
 def _sigpipe_kills() -> bool:
-    return sys.platform != "win32" and signal.getsignal(signal.SIGPIPE) is signal.SIG_DFL
+    return signal.getsignal(signal.SIGPIPE) is signal.SIG_DFL
 
 
 @contextlib.contextmanager
 def no_sigpipe() -> Iterator[None]:
     """Suppresses SIGPIPE on this thread, so that writing to a broken pipe is an error instead of a signal."""
-    if sys.platform == "win32" or not _sigpipe_kills():
+    if not _sigpipe_kills():
         yield
         return
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())

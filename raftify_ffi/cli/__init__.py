@@ -20,6 +20,7 @@ import threading
 from collections.abc import Sequence
 
 from .._legacy.aliases import also
+lazy from ._app import execute
 
 __all__ = ["cli_main", "main"]
 
@@ -27,18 +28,7 @@ __all__ = ["cli_main", "main"]
 def run(args: Sequence[str]) -> int:
     """Runs one command line (without the program's name) and returns its exit code. Call it on a
     thread without a running event loop."""
-    try:
-        from ._app import execute
-
-        return execute(args)
-    except ModuleNotFoundError as error:
-        if (package := (error.name or "").partition(".")[0]) not in ("click", "rich"):
-            raise
-        print(
-            f"raftify_cli: the package {package} is missing; install it with: pip install {package}",
-            file=sys.stderr,
-        )
-        return 1
+    return execute(args)
 
 
 def main() -> None:

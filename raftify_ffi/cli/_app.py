@@ -188,8 +188,6 @@ def execute(args: Sequence[str]) -> int:
         _render.discard_output()
         return ExitCode.OK
     except Exception as error:
-        if isinstance(error, ModuleNotFoundError) and (error.name or "").partition(".")[0] == "rich":
-            raise  # `run` says what to install
         if state.get("debug"):
             click.echo(without_key_text(escape_traceback(error)), err=True)
         if isinstance(error, CliError):

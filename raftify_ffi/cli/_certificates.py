@@ -12,6 +12,7 @@ import shlex
 import warnings
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,13 +20,10 @@ import click
 lazy from cryptography import x509
 lazy from cryptography.hazmat.primitives.asymmetric import ec
 
-from .._util.extras import install_command
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 
 CLIENT_ROLES: Final = ("admin", "client", "read-only")
-#: The major version that added `Certificate.not_valid_after_utc`.
-_OLDEST_CRYPTOGRAPHY: Final = 42
 _ROLE_PREFIX: Final = "raftify-role:"
 _FILE_NAME_PATTERN: Final = re.compile(r"(?!ca$)(?!.*-key$)[A-Za-z0-9][A-Za-z0-9._-]*")
 CA_DAYS: Final = 3650
@@ -392,17 +390,10 @@ def tls_init(directory: str, hosts: tuple[str, ...], clients: tuple[str, ...], d
         raise InvalidUsage("--host is missing; name each node, for example --host node-1=10.0.0.1")
     nodes, folder = parse_hosts(hosts), Path(directory)
     roles = parse_clients(clients, nodes)
-    try:
-        import cryptography
-    except ModuleNotFoundError as error:
+    if find_spec("cryptography") is None:
         raise CliError(
-            f"the package cryptography is missing; install it with `{install_command('tls')}`, "
-            "or create the certificates with OpenSSL"
-        ) from error
-    if int(cryptography.__version__.partition(".")[0]) < _OLDEST_CRYPTOGRAPHY:
-        raise CliError(
-            f"this command requires cryptography {_OLDEST_CRYPTOGRAPHY} or later, but {cryptography.__version__} is "
-            f"installed; upgrade it with: {install_command('tls')}"
+            "the package cryptography is missing; install it with `pip install cryptography`, or create the "
+            "certificates with OpenSSL"
         )
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

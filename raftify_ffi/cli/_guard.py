@@ -7,6 +7,7 @@ forward to the program's process group. The guard replies with the program's pro
 It imports only the standard library.
 """
 
+import ctypes
 import os
 import select
 import signal
@@ -392,10 +393,7 @@ def _watch_children() -> int:
 def _adopt_orphans() -> None:
     """On Linux, a descendant whose parent exits then becomes a child of this process, and so can still be found."""
     if sys.platform == "linux":
-        with suppress(ImportError, OSError, AttributeError):  # this build of Python cannot call libc
-            import ctypes
-
-            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _start(program: list[str], connection: int) -> int:

@@ -211,11 +211,8 @@ def _naming_line(line: int | None) -> Iterator[None]:
 @contextlib.contextmanager
 def _history() -> Iterator[None]:
     """Enables line editing, and keeps the history in a file that only its owner can read."""
-    try:
-        import readline
-    except ImportError:
-        yield
-        return
+    import readline  # importing it changes `input` for the whole process
+
     path = os.path.expanduser(os.environ.get("RAFTIFY_SQL_HISTORY", _HISTORY_FILE))
     readline.set_history_length(_HISTORY_LINES)
     with contextlib.suppress(OSError):

@@ -18,16 +18,14 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from limits import storage
+from limits.aio import storage as aio
+from limits.errors import ConfigurationError
+from limits.storage.base import TimestampedSlidingWindow
+
 from .. import RaftError, kit
 from .._ffi.logs import package_logger
-from .._util.frameworks import requiring
 from ._outages import check_cluster, reject_credentials
-
-with requiring("limits"):
-    from limits import storage
-    from limits.aio import storage as aio
-    from limits.errors import ConfigurationError
-    from limits.storage.base import TimestampedSlidingWindow
 
 __all__ = ["AsyncRaftifyStorage", "RaftifyStorage"]
 

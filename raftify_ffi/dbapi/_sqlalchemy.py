@@ -7,22 +7,19 @@ import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from sqlalchemy import URL, Engine, event, exc, pool
+from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.util import await_only
+
 from .. import dbapi
 from .._ffi.durations import Duration
 from .._model.credentials import Credential
 from .._sql.client.blocking_sessions import BlockingSession
 from .._sql.client.sessions import Session
 from .._sql.format import OWN_TABLE
-from .._util.frameworks import requiring
 from ._connection import Connection, Cursor, sqlite_errors
 from ._url import parse_url
-
-with requiring("sqlalchemy"):
-    from sqlalchemy import URL, Engine, event, exc, pool
-    from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
-    from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
-    from sqlalchemy.util import await_only
-
 
 #: The attributes that SQLAlchemy lowers for an old SQLite, with the version that lifts the limit and their value before.
 _VERSION_LIMITS: Final = {

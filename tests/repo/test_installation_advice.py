@@ -1,15 +1,15 @@
 """What errors, the manual and the package's description say about installing is true where it is read."""
 
 import re
+import tomllib
 
 import pytest
 
-from raftify_ffi._util.extras import REQUIREMENTS
 from support.locations import ROOT
 from support.running.doc_examples import blocks, directed
 
-PYPROJECT = (ROOT / "pyproject.toml").read_text()
-DESCRIPTION = ROOT / re.search(r'\nreadme = "(.*)"', PYPROJECT)[1]
+PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
+DESCRIPTION = ROOT / PYPROJECT["project"]["readme"]
 
 #: Our name with an extra, or as an argument of an installer. Paths and the names of wheels do not match.
 BY_NAME = re.compile(
@@ -39,11 +39,6 @@ def test_nothing_advises_installing_by_the_unpublished_name():
     assert [file for file in files if BY_NAME.search(file.read_text())] == []
 
 
-@pytest.mark.parametrize("extra", REQUIREMENTS)
-def test_an_error_advises_what_the_extra_installs(extra):
-    assert f'\n{extra} = ["{REQUIREMENTS[extra]}"]\n' in PYPROJECT
-
-
 def test_the_description_holds_on_a_package_index():
     text = DESCRIPTION.read_text()
     assert "not on PyPI" not in " ".join(text.split())
@@ -59,4 +54,5 @@ def test_the_description_shows_the_tested_program_of_the_readme():
 
 @pytest.mark.parametrize("page", [DESCRIPTION, ROOT / "docs" / "install.md"], ids=lambda path: path.name)
 def test_the_page_names_the_extras(page):
-    assert [extra for extra in REQUIREMENTS if f"`{extra}`" not in page.read_text()] == []
+    extras = PYPROJECT["project"]["optional-dependencies"].keys() - {"example", "pydantic"}
+    assert [extra for extra in extras if f"`{extra}`" not in page.read_text()] == []

@@ -9,19 +9,15 @@ app.conf.beat_scheduler = "raftify"
 Importing this package also registers the `raftify://` scheme with kombu, which has no entry points for transports.
 """
 
-from ..._util.frameworks import requiring
+from celery import signals
+from kombu.transport import TRANSPORT_ALIASES
 
-with requiring("celery"):
-    from celery import signals
-    from kombu.transport import TRANSPORT_ALIASES
-
-    from ._backend import Backend
-    from ._beat import Scheduler
-    from ._early_acks import on_task_prerun, on_task_received
-    from ._transport import Transport
+from ._backend import Backend
+from ._beat import Scheduler
+from ._early_acks import on_task_received
+from ._transport import Transport
 
 __all__ = ["Backend", "Scheduler", "Transport"]
 
 TRANSPORT_ALIASES["raftify"] = f"{__name__}:Transport"
 signals.task_received.connect(on_task_received)
-signals.task_prerun.connect(on_task_prerun)

@@ -16,7 +16,6 @@ from celery.exceptions import Ignore
 
 from ... import RaftError, kit
 from ..._ffi.logs import package_logger
-from ..._util.frameworks import warn_of_changed_framework
 from ._channel import Channel
 from ._session import RETRY_DELAY_S, is_outage, session_for
 
@@ -33,14 +32,8 @@ def on_task_received(sender: Any, request: Any, **_: Any) -> None:
         return
     if (job := message.channel.describe_job(message.delivery_tag)) is not None:
         message.properties[_JOB] = job
-        if hasattr(sender.pool, "on_apply") and not isinstance(sender.pool.on_apply, _Apply):
+        if not isinstance(sender.pool.on_apply, _Apply):
             sender.pool.on_apply = _Apply(sender, sender.pool.on_apply)
-
-
-def on_task_prerun(task: Any, **_: Any) -> None:
-    """A task that still has its job has reached the pool without passing `_Apply`."""
-    if _JOB in (task.request.properties or ()):
-        warn_of_changed_framework("Celery's pool", "a task without acks_late may run twice if its worker dies")
 
 
 class _Apply:

@@ -11,15 +11,9 @@ disagree with Django's admin.
 from datetime import UTC, datetime
 from typing import Any
 
-try:
-    from django_celery_beat import schedulers
-except ModuleNotFoundError as error:
-    raise ModuleNotFoundError(
-        f"{__name__} requires django-celery-beat; install it with `pip install django-celery-beat`", name=error.name
-    ) from error
-
 from django.conf import settings
 from django.db import DatabaseError, InterfaceError, router
+from django_celery_beat import schedulers
 
 from ._ticks import Run, SharedScheduler
 

@@ -1,9 +1,6 @@
 """A cache backend and a session engine for Django (docs/integrations/django.md)."""
 
-from ..._util.frameworks import requiring
-
-with requiring("django"):
-    from ._cache import RaftifyCache
-    from ._lock import Lock, LockError, LockNotOwnedError
+from ._cache import RaftifyCache
+from ._lock import Lock, LockError, LockNotOwnedError
 
 __all__ = ["Lock", "LockError", "LockNotOwnedError", "RaftifyCache"]

@@ -69,8 +69,7 @@ def test_no_other_thread_runs_during_a_wake_up_a_request_or_a_drain(tmp_path):
     assert (done.returncode, done.stdout) == (0, "0\n"), done.stderr
 
 
-@pytest.mark.parametrize("removal", ["sys.modules['ctypes'] = None", "del select.poll, selectors.PollSelector"])
-def test_calls_work_on_a_python_without_ctypes_or_poll(tmp_path, removal):
-    program = f"import select, selectors, sys; {removal}{NODE}{CALLS}"
+def test_calls_work_on_a_python_without_poll(tmp_path):
+    program = f"import select, selectors, sys; del select.poll, selectors.PollSelector{NODE}{CALLS}"
     done = run_command([sys.executable, "-c", program], tmp_path)
     assert (done.returncode, done.stdout) == (0, "2 2\n"), done.stderr

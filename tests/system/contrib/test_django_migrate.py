@@ -8,7 +8,6 @@ from django.db import migrations, transaction
 from django.db.migrations.executor import MigrationExecutor
 
 from raftify_ffi import Config, Raft, dbapi
-from raftify_ffi._util.frameworks import patch
 from raftify_ffi.contrib.django.db import _migration_lock
 from raftify_ffi.contrib.django.db._migration_lock import TABLE, MigrationLock
 from raftify_ffi.kit import SqliteStore
@@ -152,14 +151,6 @@ def test_a_step_takes_the_lock_at_its_first_write_and_starts_again_if_another_ho
         before = db.execute("PRAGMA schema_version").fetchone()
         create_permission(first)
         assert db.execute("PRAGMA schema_version").fetchone() == before
-
-
-@pytest.mark.parametrize("members", [{}, {"sync_apps": lambda self, alias, labels: None}])
-def test_a_patch_that_no_longer_fits_is_reported(members, caplog):
-    command = type("Command", (), members)
-    patch(command, "sync_apps", _migration_lock._sync_apps, f"you lose {len(members)}")
-    assert vars(command).get("sync_apps") is members.get("sync_apps")
-    assert f"(sync_apps has changed), so you lose {len(members)}" in caplog.text
 
 
 def test_a_waiter_keeps_waiting_if_its_own_transaction_is_lost(nodes, monkeypatch):

@@ -137,14 +137,6 @@ def test_the_index_of_commands_matches_their_modules():
     assert indexed == {name: tuple(one.name for one in commands) for name, commands in declared.items()}
 
 
-def test_a_command_that_needs_rich_says_how_to_install_it(tmp_path):
-    program = (
-        "import sys; sys.modules['rich'] = None; from raftify_ffi.cli import run; sys.exit(run(['status', '--watch']))"
-    )
-    done = run_command([sys.executable, "-c", program], tmp_path)
-    assert (done.returncode, done.stderr.endswith("install it with: pip install rich\n")) == (1, True), done.stderr
-
-
 @pytest.mark.parametrize("package", ["raftify_ffi", "raftify_ffi.kit"])
 def test_a_star_import_and_help_show_every_name_before_its_first_use(package, tmp_path):
     program = f"""

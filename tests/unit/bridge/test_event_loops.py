@@ -132,22 +132,3 @@ def test_a_loop_may_end_with_the_close_of_its_last_node(tmp_path: Path, monkeypa
     loop.run_until_complete(body())
     assert not asyncio.all_tasks(loop)
     loop.close()
-
-
-class NoReaders(asyncio.SelectorEventLoop):
-    """An event loop without `add_reader`, like the proactor loop of Windows."""
-
-    def add_reader(self, *_: object) -> None:
-        raise NotImplementedError
-
-
-def test_a_loop_without_readers_is_served_by_a_thread(tmp_path: Path) -> None:
-    async def body() -> None:
-        async with one_node(tmp_path, KeyValue()) as raft:
-            assert await asyncio.gather(*(raft.propose(f"{i}=1".encode()) for i in range(100))) == [b""] * 100
-
-    loop = NoReaders()
-    try:
-        loop.run_until_complete(body())
-    finally:
-        loop.close()

@@ -3,9 +3,6 @@
 Django finds the backend in `base.py`. The nodes import only `add_functions`, which needs no settings.
 """
 
-from ...._util.frameworks import requiring
-
-with requiring("django"):
-    from ._functions import add_functions
+from ._functions import add_functions
 
 __all__ = ["add_functions"]

@@ -19,7 +19,7 @@ import time
 import uuid
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
-from functools import partial
+from functools import partial, wraps
 from typing import Any, Final
 
 from django.core.management import CommandError
@@ -36,7 +36,6 @@ from ...._sql.errors import is_fenced, is_locked, rollback_reason
 from ...._sql.format import Parameters
 from ...._sql.syntax import classify
 from ...._util.escape import escape
-from ...._util.frameworks import patch
 from ._settings import is_ours
 
 logger = package_logger("raftify.django")
@@ -194,11 +193,16 @@ def install() -> None:
     The steps that write are wrapped too. Programs call them directly, and the command may already be running when Django
     imports this backend.
     """
-    loss = "hosts that run migrate at the same time may apply a migration twice"
-    patch(migrate.Command, "handle", _handle, loss)
-    patch(migrate.Command, "sync_apps", _sync_apps, loss)
-    patch(MigrationExecutor, "migrate", _run_plan, loss)
-    patch(migrate, "emit_post_migrate_signal", _emit_post_migrate, loss)
+    _wrap(migrate.Command, "handle", _handle)
+    _wrap(migrate.Command, "sync_apps", _sync_apps)
+    _wrap(MigrationExecutor, "migrate", _run_plan)
+    _wrap(migrate, "emit_post_migrate_signal", _emit_post_migrate)
+
+
+def _wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
+    """Makes one of Django's functions call `wrapper(original, …)`."""
+    original = getattr(owner, name)
+    setattr(owner, name, wraps(original)(lambda *arguments, **named: wrapper(original, *arguments, **named)))
 
 
 def _handle(original: Any, /, self: Any, *arguments: Any, **options: Any) -> Any:

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, closing
 from typing import Any
 
-import django
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import NotSupportedError
@@ -19,7 +18,6 @@ from .... import dbapi
 from ...._calls.call_marks import LATEST
 from ...._calls.read_scope import ReadScope
 from ...._sql.client.sessions import Session
-from ...._util.frameworks import version_problem
 from . import _migration_lock
 from ._batches import rows_that_fit
 from ._checks import check_databases
@@ -27,9 +25,6 @@ from ._connection import Connection, Cursor
 from ._request_scope import install_request_scope
 from ._settings import checked_url, setting_name, url_of
 from ._test_databases import DatabaseCreation, refuse_real_database_in_tests
-
-if django.VERSION < (5, 1):  # its SQLite backend has no `transaction_mode` or `init_command`
-    raise ImproperlyConfigured(version_problem("django"))
 
 
 class DatabaseFeatures(features.DatabaseFeatures):  # type: ignore[misc]
