@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import Timed
+from raftify_ffi import Timed, kit
 from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi._replicated.formats import prefix_for
 from support.replicated.checked_replica import CheckedReplica
@@ -336,6 +336,17 @@ def test_only_the_first_runs_are_observed(load: Load) -> None:
 
     run(replica, 1)
     assert replica.warnings() == []
+
+
+def test_the_commands_of_the_kit_are_not_observed(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    claims = []
+    monkeypatch.setattr(MONITORING, "register_callback", lambda *arguments: claims.append(arguments))
+    replica = desk(load, "pass", {"Desk(Replicated)": "Desk(kit.Counters)"})
+
+    replica.call(kit.Counters.add, "visits", 1)
+    assert not claims
+    run(replica)
+    assert claims
 
 
 def test_a_long_loop_is_not_observed_to_its_end_but_the_calls_after_it_are(load: Load) -> None:
