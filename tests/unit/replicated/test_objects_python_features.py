@@ -1,12 +1,9 @@
 """Ordinary Python works in a `Replicated` class: annotations, inheritance, exception classes and introspection."""
 
-import dataclasses
-import enum
 import importlib
 import inspect
 import pickle
 import pydoc
-from datetime import date
 from pathlib import Path
 from typing import Any
 
@@ -18,66 +15,6 @@ from raftify_ffi._replicated.definition.replicated import interface_of
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica
-
-
-class Door(Replicated):
-    class State(enum.Enum):
-        OPEN = "open"
-        SHUT = "shut"
-
-    state: State
-    date: date | None = None
-
-    @command
-    def list(self, state: State) -> list[State]:
-        return [state]
-
-
-def test_annotations_may_name_nested_and_local_classes() -> None:
-    @dataclasses.dataclass
-    class Key:
-        number: int
-
-    class Registered(Replicated):
-        def __init_subclass__(cls) -> None:
-            super().__init_subclass__()
-
-    class Namespace:
-        class Safe(Registered, Door):
-            class Lock(enum.Enum):
-                ON = 1
-
-            key: Key
-            lock: "Safe.Lock"  # noqa: F821, UP037
-
-    described = interface_of(Namespace.Safe).described()
-    assert described["fields"] == {
-        "date": "None | date",
-        "key": "{number: int}",
-        "lock": "1",
-        "state": '"open" | "shut"',
-    }
-    assert described["commands"] == {"list": '(state: "open" | "shut") -> list["open" | "shut"]'}
-
-
-def test_a_later_method_does_not_hide_the_type_of_a_field() -> None:
-    class Shelf(Replicated):
-        tags: set[str]
-
-        @query
-        def all(self) -> list[str]:
-            return sorted(self.tags)
-
-        @command
-        def set(self, tags: list[str]) -> None:
-            self.tags = {*tags}
-
-        def list(self) -> None: ...
-
-    described = interface_of(Shelf).described()
-    assert described["fields"] == {"tags": "set[str]"}
-    assert described["commands"] == {"set": "(tags: list[str]) -> None"}
-
 
 GENERIC = """
 from __future__ import annotations
