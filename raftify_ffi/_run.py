@@ -18,6 +18,7 @@ from ._node.raft import Raft
 from ._node.signals import EndSignals
 from ._node.wait_reason import awaited
 from ._util.escape import escape
+lazy from ._monitor.port import MonitoringPort
 
 #: The interval between checks of what the node is waiting for, in seconds.
 _POLL_INTERVAL_S: Final = 1.0
@@ -130,8 +131,6 @@ async def _serve[S](
     """
     port = None
     if http is not None:
-        from ._monitor.port import MonitoringPort  # `http.server` takes long to import
-
         try:
             port = MonitoringPort(raft, http)
         except InvalidConfig as refusal:

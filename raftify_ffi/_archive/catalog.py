@@ -14,6 +14,7 @@ from .._model.paths import expand_path, unquoted
 from .destination import Destination
 from .directory import Directory
 from .layout import ROOT, Base, Chunk, Mark, Period, Skew, key_of
+lazy from .s3 import S3
 
 #: The forms of scp, rclone and Windows shares. A colon between two digits is part of a time.
 _REMOTE: Final = re.compile(r"[^/]*?(?:(?<!\d):|:(?!\d))|\\\\")
@@ -32,8 +33,6 @@ def open_destination(location: str | os.PathLike[str]) -> Destination:
         raise InvalidConfig(f"an archive cannot be at a {scheme[1]}:// URL; use a directory or s3://bucket/prefix")
     if find_spec("obstore") is None:
         raise InvalidConfig("an archive in S3 needs obstore; install it with: pip install obstore")
-    from .s3 import S3
-
     return S3(text)
 
 

@@ -4,6 +4,7 @@ import functools
 import inspect
 from collections.abc import Collection
 from typing import Any, Final
+lazy import difflib
 
 from .._errors import InvalidConfig
 
@@ -49,8 +50,6 @@ def _advice(class_name: str, name: str) -> str:
 
     if name in ("token", "token_file"):
         return TOKEN_ADVICE
-
-    import difflib  # a client needs it only for this error
 
     owners = {known: owner for owner, names in _NAMES.items() for known in names}
     if alike := difflib.get_close_matches(name, owners, 1):

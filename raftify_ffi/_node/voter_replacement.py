@@ -26,6 +26,7 @@ from .._model.credentials import Credentials
 from .._model.members import MemberChanges
 from .._model.status import PeerStatus, Role, Status
 from .running import RunningNode
+lazy from .._client.client import RaftServiceClient
 
 #: The longest poll interval in seconds, and the minimum number of polls within the configured period.
 _MAX_POLL_INTERVAL_S: Final = 1.0
@@ -137,8 +138,6 @@ async def _replace(
 
 async def _who_is_connected(credentials: Credentials, status: Status, found: Replacement) -> int | None:
     """Returns a healthy voter that is connected to the lost one, or None. Raises if a healthy voter does not reply."""
-    from .._client.client import RaftServiceClient
-
     for witness in found.witnesses:
         async with RaftServiceClient.connect(status.peers[witness].addr, **credentials.arguments()) as client:
             peer = (await client.status(timeout=_STATUS_TIMEOUT_S)).peers.get(found.voter)

@@ -36,6 +36,8 @@ from .node.pages.file import PageFile
 from .node.pages.reindex import is_at_switch, mark_switch
 from .node.queries import Queries
 from .node.watches import Watches
+lazy from .legacy.copies import clear_file, save_and_reset
+lazy from .legacy.database import StatementDatabase
 lazy from .legacy.switch.checks import SwitchChecks
 
 #: Nodes compare their states only while they all have the same number.
@@ -140,8 +142,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
                 self.host.warn(warning)
 
     async def _open_statements(self) -> None:
-        from .legacy.database import StatementDatabase
-
         self.opened = await StatementDatabase.open(self._settings, self.watched, self.host, bool(self.switch_version))
         self._start_switch_checks()
 
@@ -160,8 +160,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
     async def _reset_diverged(self, command: bytes, backup: Path) -> bool:
         if (entry := read_entry(command)) is None or entry.keeps_counters:
             return False  # release 0.2.0 did not log it (`zeroed_changes.py`)
-        from .legacy.copies import save_and_reset
-
         await self.close()
         await finish_in_thread(lambda: save_and_reset(self._path, backup))
         return True
@@ -170,8 +168,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
 
     def _start_switch_checks(self) -> None:
         if self.switch_version and not self._has_pages:
-            from .legacy.switch.checks import SwitchChecks
-
             self._switch_checks = SwitchChecks(self._settings, self._plan)
 
     async def _stop_switch_checks(self) -> None:
@@ -247,8 +243,6 @@ class SqlNodeStore(Store, Digests, Quota, Prepare, ShareOwner):
             readable.set()
 
     async def _leave_mode(self, *, clear: bool) -> None:
-        from .legacy.copies import clear_file
-
         closing, self.opened = self._database, None
         self._earlier_queries.append(closing.queries)
         await self._stop_switch_checks()

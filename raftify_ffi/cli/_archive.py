@@ -13,6 +13,10 @@ from .._util.threads import tell
 from . import _archive_check, _archive_log, _archive_restore, _arguments, _cluster, _options
 from ._serve_logs import logging_to_stderr
 from ._times import Span, span_text
+lazy from .._archive.archiver import Archiver
+lazy from .._archive.port import ArchiverPort
+lazy from .._ffi.logs import raft_log
+lazy from .._node.signals import EndSignals
 
 
 @click.group(short_help="Back up continuously, and restore to any second.")
@@ -68,11 +72,6 @@ def _run(
     It runs until Ctrl-C or SIGTERM, and continues where it left off when you start it again. The exit code is 0
     only if the last writes can be restored.
     """
-    from .._archive.archiver import Archiver
-    from .._archive.port import ArchiverPort
-    from .._ffi.logs import raft_log
-    from .._node.signals import EndSignals
-
     archiver = Archiver(
         _cluster.split_addrs([addr]),
         open_destination(destination),

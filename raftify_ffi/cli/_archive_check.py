@@ -17,6 +17,7 @@ from ._archive_replay import ReplayFiles
 from ._exit import CliError, ExitCode, one_line
 from ._temporary import temporary_directory
 from ._times import utc_text
+lazy from .._ffi.chunks import read_chunks
 
 _REASONS: Final = {
     "gap": "after a gap",
@@ -166,8 +167,6 @@ class Verifier:
             self._found.append((last, one_line(self._catalog.missing(extent.period, first, last))))
 
     def _verified(self, extent: Extent, chunk: Chunk, data: bytes) -> bytes:
-        from .._ffi.chunks import read_chunks
-
         following = chunk.first
         with archives.decoding(self._catalog, chunk.key):
             for part in read_chunks(data):

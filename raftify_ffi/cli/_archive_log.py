@@ -15,7 +15,9 @@ from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage
 from ._times import Time, utc_text
-lazy from .._ffi.chunks import LogEntry
+lazy from .._ffi.chunks import LogEntry, read_chunks
+lazy from .._sql.node.pages.entry_note import read_note
+lazy from .._sql.store import SqliteStore
 
 #: The kinds of entries that can change the state. A large transaction's fragments take effect with its command.
 _WRITES: Final = ("command", "set_version", "repair")
@@ -43,9 +45,6 @@ class Write(NamedTuple):
 
 
 def _sql_view(command: bytes) -> dict[str, Any]:
-    from .._sql.node.pages.entry_note import read_note
-    from .._sql.store import SqliteStore
-
     if (note := read_note(command)) is None:  # the cluster had not switched to pages
         statements = _decode.decoded(command, SqliteStore.decode)
         return {"write": _render.whole(statements), "statements": statements}
@@ -70,8 +69,6 @@ def _chunks(catalog: Catalog, extent: Extent, since_us: int, until_us: int) -> I
 
 def _writes(catalog: Catalog, extents: Iterable[Extent], since_us: int, until_us: int) -> Iterator[Write]:
     """Yields the writes of one history's periods, each once."""
-    from .._ffi.chunks import read_chunks
-
     seen = 0
     for extent in extents:
         history, seen = extent.period.history, max(seen, extent.period.start)

@@ -10,6 +10,10 @@ from .._errors import CorruptData
 from .._model.store_kind import SQL_STORE
 from . import _archive_source as archives
 lazy from .._ffi import chunks
+lazy from .._ffi.chunks import read_chunks
+lazy from .._ffi.offline import rebuild_with_log
+lazy from .._sql.node.pages import native
+lazy from .._sql.node.pages.entry_note import read_checksums
 
 #: A backup's state begins within this many bytes.
 _HEAD_BYTES: Final = 1 << 20
@@ -29,8 +33,6 @@ class ReplayFiles:
             archives.download_base(catalog, base, self.base)
 
     def add(self, chunk: Chunk, data: bytes) -> None:
-        from .._ffi.chunks import read_chunks
-
         with archives.decoding(self._catalog, chunk.key):
             for part in read_chunks(data):
                 if part.store_kind == SQL_STORE:
@@ -40,8 +42,6 @@ class ReplayFiles:
         self.last_index = chunk.last
 
     def _check_transactions(self, part: chunks.Chunk) -> None:
-        from .._sql.node.pages.entry_note import read_checksums
-
         for entry in part.entries():
             is_restored = entry.index > self.last_index and self._includes(entry.index, entry.time_us)
             if is_restored and entry.kind == "command" and (checksums := read_checksums(entry.data)):
@@ -54,15 +54,11 @@ class ReplayFiles:
                 self._checksum = checksums[1]
 
     def _base_checksum(self) -> bytes | None:
-        from .._sql.node.pages import native
-
         with open(self.base, "rb") as file:
             head = file.read(_HEAD_BYTES)
         return native.snapshot_checksum(head[head.find(b"SQLite format 3\0") :][:_PAGE_BYTES])
 
     def check(self) -> None:
         """Runs the library's checks of a restore, without writing one."""
-        from .._ffi.offline import rebuild_with_log
-
         target = self.last_index, None
         rebuild_with_log(self.base, self.log, "", {}, node_id=0, token="", target=target, newest=(0, 0))

@@ -26,6 +26,13 @@ from ._exit import CliError, InvalidUsage
 from ._import import parse_peers
 from ._temporary import temporary_directory
 from ._times import Time, utc_text
+lazy from .._bridge.stored_kind import other_kind
+lazy from .._ffi.chunks import read_chunks
+lazy from .._ffi.offline import extract_replay, inspect, rebuild
+lazy from .._ffi.secrets import new_secret
+lazy from .._model.config import Config
+lazy from .._node.raft import Raft
+lazy from .._sql.store import replaying_store
 
 #: The address of the node that an export restores. It has no peers, so nothing connects to it.
 _TEMPORARY_ADDR: Final = "127.0.0.1:1"
@@ -187,8 +194,6 @@ def _newest_numbers(catalog: Catalog, extents: Sequence[Extent], scratch: str) -
 
     They only matter if this machine's clock is behind, so damage after the target does not prevent a restore.
     """
-    from .._ffi.chunks import read_chunks
-
     index, term, damage = max(extent.last_index for extent in extents), 0, ""
     # After damage, the archiver begins a period that ends at the same index until the next write.
     for newest in (extent for extent in extents if extent.last_index == index):
@@ -258,8 +263,6 @@ def export(file: str, output: str | None, **at: Any) -> None:
     This restores a temporary node, which listens on 127.0.0.1 with a throwaway secret while it runs. TMPDIR needs
     room for three copies of the database, and two of the log since the base backup.
     """
-    from .._bridge.stored_kind import other_kind
-
     _backups.check_new_database(file)
     target = Target.find(**at)
     name = target.catalog.destination.name
@@ -289,8 +292,6 @@ def export(file: str, output: str | None, **at: Any) -> None:
 
 def _version_hash(base: str, node_id: int, scratch: str) -> str:
     """Returns the hash of a base backup's version. A restored node reports only that of the end of its log."""
-    from .._ffi.offline import inspect, rebuild
-
     with TemporaryDirectory(dir=scratch) as without_log:
         rebuild(base, without_log, {node_id: _TEMPORARY_ADDR})
         return str(inspect(without_log, limit=0)["version_hash"])
@@ -298,8 +299,6 @@ def _version_hash(base: str, node_id: int, scratch: str) -> str:
 
 def _sqlite_releases(base_hash: str, node: Path, scratch: str) -> dict[int, str]:
     """Returns the releases of SQLite that ran the statements in a restored node's log, by the store's version."""
-    from .._ffi.offline import extract_replay
-
     with TemporaryFile(dir=scratch) as state, TemporaryFile(dir=scratch) as commands:
         replay = extract_replay(node, state.fileno(), commands.fileno(), from_newest=True)
     hashes = {replay["version"]: base_hash} | {one["number"]: one["hash"] for one in replay["activations"]}
@@ -308,12 +307,6 @@ def _sqlite_releases(base_hash: str, node: Path, scratch: str) -> dict[int, str]
 
 async def _replay(node_id: int, node: Path, database: Path, releases: dict[int, str], report: Mapping[str, Any]) -> str:
     """Runs a restored node until it has applied its log, and returns the path of its snapshot."""
-    from .._ffi.offline import inspect
-    from .._ffi.secrets import new_secret
-    from .._model.config import Config
-    from .._node.raft import Raft
-    from .._sql.store import replaying_store
-
     store = replaying_store(database, releases)
     config = Config(
         log_dir=node.parent,

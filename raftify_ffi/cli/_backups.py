@@ -19,6 +19,10 @@ from . import _arguments, _backup_streams, _cluster, _node_backups, _options, _p
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._import import parse_peers
 from ._temporary import temporary_directory
+lazy from .._archive.log_restore import restore_log
+lazy from .._checks.releases.record import record_recovered_code
+lazy from .._ffi.offline import check, extract_state, inspect, rebuild
+lazy from .._sql.node.pages import native
 
 #: The seconds within which a node has to accept the connection, if no deadline is given.
 _CONNECT_TIMEOUT_S = 5.0
@@ -186,9 +190,6 @@ def check_new_database(database: str) -> None:
 
 def export_database(backup: str, name: str, database: str, scratch: str) -> None:
     """Writes the database of a backup, which errors call `name`, to a new file. `scratch` is a temporary directory."""
-    from .._ffi.offline import extract_state
-    from .._sql.node.pages import native
-
     extract_state(backup, state := Path(scratch, "state"))
     with state.open("rb") as stream:
         if not stream.peek().startswith(b"SQLite format 3\0"):
@@ -308,8 +309,6 @@ def _recover(
     Use --skip if every node stops at the same command, even after a restart. In that case, pass the directories of
     all nodes, so that nothing else is lost.
     """
-    from .._checks.releases.record import record_recovered_code
-
     members = parse_peers(peers)
     found = {directory: _recoverable_part(look(directory)) for directory in directories}
     newest = newest_of(found)
@@ -357,8 +356,6 @@ def _recoverable_part(found: dict[str, Any]) -> dict[str, Any]:
 
 def _check_outvoted(directory: str, others: int) -> None:
     """Only the operator may choose a state that the majority has outvoted."""
-    from .._ffi.offline import inspect
-
     try:
         if not inspect(Path(directory), limit=0)["is_outvoted"]:
             return
@@ -446,8 +443,6 @@ def look(path: str) -> dict[str, Any]:
     """Returns what the library says of a directory or backup."""
     if not Path(path).exists():
         raise InvalidUsage(f"{path}: no such file or directory; check the path")
-    from .._ffi.offline import check
-
     with _progress.polled(lambda: f"verifying {_render.size_text(_progress.bytes_in(path))}"):
         return check(path)
 
@@ -460,9 +455,6 @@ def rebuilt(
         raise InvalidUsage(f"{source}: no such file or directory; check the path")
     if token and node_id is None:
         raise InvalidUsage("--token requires --id, because it applies to one node's directory")
-    from .._archive.log_restore import restore_log
-    from .._ffi.offline import rebuild
-
     build = partial(restore_log, source, log) if log else partial(rebuild, source)
 
     def written() -> str:

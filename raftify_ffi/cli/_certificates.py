@@ -18,7 +18,11 @@ from typing import Any, Final
 
 import click
 lazy from cryptography import x509
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives import hashes, serialization
 lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.utils import CryptographyDeprecationWarning
+lazy from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
@@ -106,9 +110,6 @@ def _read_pem(path: Path) -> bytes:
 
 def _read_certificates(path: Path) -> list[x509.Certificate]:
     """Returns the valid certificates in a file, of which there is at least one."""
-    from cryptography import x509
-    from cryptography.utils import CryptographyDeprecationWarning
-
     found = []
     for section in _CERTIFICATE_PATTERN.findall(_read_pem(path)):
         with suppress(ValueError, x509.InvalidVersion), warnings.catch_warnings():
@@ -143,8 +144,6 @@ def _check_curve(path: Path, key: ec.EllipticCurvePrivateKey, remedy: str) -> No
 
 
 def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> bool:
-    from cryptography.exceptions import UnsupportedAlgorithm
-
     try:
         return certificate.public_key() == key.public_key()
     except UnsupportedAlgorithm, ValueError:
@@ -152,8 +151,6 @@ def _belongs_to(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) 
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
-    from cryptography import x509
-
     try:
         return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
@@ -211,10 +208,6 @@ class Authority:
 
     def _key(self, name: str) -> tuple[ec.EllipticCurvePrivateKey, bool]:
         """Returns the key of that name, and whether it was made now."""
-        from cryptography.exceptions import UnsupportedAlgorithm
-        from cryptography.hazmat.primitives import serialization
-        from cryptography.hazmat.primitives.asymmetric import ec
-
         path = self.directory / f"{name}-key.pem"
         if path.exists():
             try:
@@ -248,10 +241,6 @@ class Authority:
     def _issue(
         self, name: str, hosts: Sequence[str], role: str | None, key: ec.EllipticCurvePrivateKey
     ) -> x509.Certificate:
-        from cryptography import x509
-        from cryptography.hazmat.primitives import hashes, serialization
-        from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-
         def named(text: str) -> x509.Name:
             return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])
 
@@ -320,16 +309,12 @@ class Authority:
 
 
 def _usage(is_ca: bool) -> x509.KeyUsage:
-    from cryptography import x509
-
     others = dict.fromkeys(("content_commitment", "key_encipherment", "data_encipherment", "key_agreement"), False)
     only = {"encipher_only": False, "decipher_only": False}
     return x509.KeyUsage(digital_signature=not is_ca, key_cert_sign=is_ca, crl_sign=is_ca, **others, **only)
 
 
 def _general_name(host: str) -> x509.GeneralName:
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
@@ -338,8 +323,6 @@ def _general_name(host: str) -> x509.GeneralName:
 
 def _names_in(certificate: x509.Certificate) -> tuple[list[str], str | None]:
     """Returns the hosts and the role that a certificate names."""
-    from cryptography import x509
-
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:

@@ -15,6 +15,8 @@ from .._replicated.api.inspection import (
     json_line,
 )
 from ._table_output import row_name
+lazy from .._bridge.recording import recorded
+lazy from .._ffi.offline import inspect
 
 #: The most changes that the table shows for one entry. JSON has them all.
 _MAX_LINES: Final = 5
@@ -52,8 +54,6 @@ class _Types:
     """
 
     def __init__(self, directory: str, first_index: int) -> None:
-        from .._bridge.recording import recorded
-
         self.fields: Fields = {}
         self._snapshot_fields: Fields = {}
         #: The index of the snapshot's migration, if the log has it from `first_index` on.
@@ -79,8 +79,6 @@ class _Types:
 
 
 def _entries(directory: str, start: int, stop: int) -> Iterator[LogEntry]:
-    from .._ffi.offline import inspect
-
     next_index: int | None = start
     while next_index is not None and next_index < stop:
         page = inspect(directory, next_index, min(stop - next_index, _ENTRIES_PER_READ))

@@ -8,7 +8,7 @@ import click
 
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
-lazy from ..kit import Shared
+lazy from ..kit import MessagesMissed, Shared
 
 _COLUMNS: Final = ("channel", "buffered messages", "bytes")
 
@@ -62,8 +62,6 @@ def _subscribe(addr: str, name: str, count: int | None) -> None:
     """
 
     async def work(shared: Shared) -> None:
-        from ..kit import MessagesMissed
-
         messages, printed = await shared.channel(name).subscribe(), 0
         _render.line(f"subscribed to {name}", err=True)
         while printed != count:

@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -18,10 +18,8 @@ from .._model.url import is_url
 from .._util.cancel_scope import cancel_all
 from . import _endpoints
 from ._exit import CliError, ExitCode, InvalidAddress, InvalidUsage, one_line
-
-if TYPE_CHECKING:
-    from .._client.client import RaftServiceClient
-
+lazy from .._calls.caller import caller_of
+lazy from .._client.client import RaftServiceClient
 
 #: Marks the errors about a node's limit of connections, which have no code of their own in any release.
 CONNECTION_LIMIT_ADVICE: Final = "close some (one client per process is enough)"
@@ -142,9 +140,6 @@ async def connected(
     """With `keep_failed`, the client also gets the addresses that could not be reached, as its last ones."""
     alive = await first_alive(addrs, timeout)
     failed = [addr for addr in addrs if keep_failed and addr not in alive]
-    from .._calls.caller import caller_of
-    from .._client.client import RaftServiceClient
-
     credentials = chosen_credentials().arguments()
     async with RaftServiceClient.connect(*alive, *failed, session=session, **credentials) as client:
         caller_of(client).is_stale = _endpoints.reads_stale()
@@ -171,8 +166,6 @@ async def transfer_leader(client: RaftServiceClient, node_id: int | None, timeou
     if node_id is not None:
         await client.transfer_leader(node_id, timeout=timeout)
         return node_id
-    from .._calls.caller import caller_of
-
     before = await caller_of(client).cluster_status(timeout)
     await client.transfer_leader(timeout=timeout)
     now = await caller_of(client).cluster_status(timeout)

@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from . import _options, _paging, _render, _service
+lazy from ..kit import Counters
 
 
 @click.group("counter")
@@ -17,8 +18,6 @@ def _counter() -> None:
 @_paging.options
 def _list(addr: str, **page: Any) -> None:
     """List the counters with their values. A counter whose value is 0 is not stored, and is not listed."""
-    from ..kit import Counters
-
     _paging.list_numbers(addr, "counters", Counters.counter_page, ("counter", "value"), **page)
 
 

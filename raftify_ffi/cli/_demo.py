@@ -3,6 +3,8 @@
 import click
 
 from ._exit import InvalidUsage
+lazy from ..demo._cluster import CannotDo
+lazy from ..demo._main import run
 
 
 @click.command(short_help="Run an interactive demo cluster with a web page.")
@@ -16,9 +18,6 @@ def demo(port: int | None, open_browser: bool) -> None:
 
     Ctrl-C stops the demo and removes its data. The page is only reachable from this machine.
     """
-    from ..demo._cluster import CannotDo
-    from ..demo._main import run
-
     try:
         run(port, open_browser)
     except CannotDo as error:

@@ -3,7 +3,7 @@
 import json
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -11,9 +11,7 @@ from .._model.quota import format_size
 from .._util.escape import escape_json
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
-
-if TYPE_CHECKING:
-    from ..kit import Shared
+lazy from ..kit import Dicts, Shared
 
 
 @click.command("get", short_help="Show one key of a shared dict, or the entire dict.", **_options.OPTIONS_FIRST)
@@ -80,8 +78,6 @@ def _delete(addr: str, name: str, key: str, output: str) -> None:
 
 
 async def _all_names(shared: Shared) -> list[str]:
-    from ..kit import Dicts
-
     return [name for name, _ in await _paging.read_numbers(shared, "dicts", Dicts.name_page)]
 
 
@@ -95,8 +91,6 @@ def _dict() -> None:
 @_paging.options
 def _list(addr: str, **page: Any) -> None:
     """List the dicts in order, with their numbers of keys. An empty dict is not stored, and is not listed."""
-    from ..kit import Dicts
-
     _paging.list_numbers(addr, "dicts", Dicts.name_page, ("dict", "keys"), **page)
 
 

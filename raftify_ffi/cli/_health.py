@@ -9,6 +9,7 @@ from . import _cluster, _options, _render, _status
 from ._exit import CliError, ExitCode
 from ._library_format import describe_format
 from ._shares import shares_table
+lazy from . import _watch
 
 #: How long `status` waits for members to catch up. `health` waits for its whole timeout.
 _STATUS_CATCH_UP_S: Final = 2.0
@@ -29,8 +30,6 @@ def status(addrs: tuple[str, ...], watch: bool, shares: bool, timeout: float, ou
     Contacts the nodes at ADDR, and every member that they report.
     """
     if watch:
-        from . import _watch
-
         _watch.watch(_cluster.split_addrs(addrs), timeout, output)
         return
     view = asyncio.run(_status.assess(_cluster.split_addrs(addrs), timeout, min(timeout, _STATUS_CATCH_UP_S)))

@@ -10,6 +10,7 @@ import click
 from . import _arguments, _options, _render
 from ._cluster import parse_addr
 from ._exit import InvalidUsage
+lazy from .._ffi.offline import import_directory
 
 
 def parse_peers(values: Sequence[str]) -> dict[int, str]:
@@ -97,8 +98,6 @@ def import_command(
             f"the address of node {node_id} is missing; pass it in --peers ({node_id}=host:port), or with --addr"
         )
     parse_addr(raft_addr)
-    from .._ffi.offline import import_directory
-
     report = import_directory(old, new, node_id=node_id, raft_addr=raft_addr, peers=members, cluster_id=cluster_id)
     if _render.wants_json(output):
         _render.print_json(report)

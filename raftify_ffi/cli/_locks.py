@@ -12,6 +12,7 @@ from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
 lazy from ..kit import Shared
+lazy from ..kit._leases.listing import with_kind
 
 #: The name of the token in the program's environment.
 _TOKEN_VARIABLE: Final = "RAFTIFY_TOKEN"
@@ -206,8 +207,6 @@ def _break(addr: str, name: str, token: int | None, output: str) -> None:
 
 
 def _not_held(name: str, lacks: str) -> CliError:
-    from ..kit._leases.listing import with_kind
-
     return CliError(f"{with_kind(name)} has {lacks}; `raftify_cli lease list` shows the names and tokens")
 
 

@@ -10,6 +10,7 @@ import click
 from .._errors import RaftError, RaftTimeout
 from . import _cluster, _options, _render
 from ._exit import CliError, ExitCode
+lazy from .._calls.caller import caller_of
 lazy from .._client.client import RaftServiceClient
 lazy from .._model.status import Status
 
@@ -125,8 +126,6 @@ def member_replace(addr: str, old_id: int, new_id: int, new_addr: str, timeout: 
 
 
 async def _member_status(client: RaftServiceClient, timeout: float) -> Status:
-    from .._calls.caller import caller_of
-
     return await caller_of(client).member_status(timeout)
 
 

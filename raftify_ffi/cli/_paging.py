@@ -11,6 +11,7 @@ import click
 from . import _options, _render, _service
 from ._exit import CliError
 lazy from ..kit import Shared
+lazy from ..kit._connect import part_of
 
 #: The most rows that one query asks for.
 MAX_ROWS: Final = 10_000
@@ -117,8 +118,6 @@ async def read_numbers(
     shared: Shared, part: str, query: Any, prefix: str = "", after: str | None = None, most: int = sys.maxsize
 ) -> list[tuple[str, int]]:
     """Collects the pages of a query such as `Dicts.name_page`, which maps names to numbers."""
-    from ..kit._connect import part_of
-
     proxy, names = part_of(shared, part)
     rows: list[tuple[str, int]] = []
     while size := min(most - len(rows), MAX_ROWS):

@@ -14,6 +14,8 @@ from .._replicated.api.stored import changes_of
 from .._replicated.api.stored import shown as objects_entry
 from . import _arguments, _decode, _options, _render
 from ._exit import CliError, InvalidUsage
+lazy from .._ffi.offline import inspect
+lazy from . import _changed_rows
 
 #: The keys of a report that are about its entries. The others are its metadata.
 _ENTRY_KEYS = ("entries", "next_index")
@@ -38,8 +40,6 @@ def report(directory: str, start: int, limit: int) -> dict[str, Any]:
         ) from error
     if empty:
         raise CliError(f"{directory}: the directory is empty: no node has been started there; check the path")
-    from .._ffi.offline import inspect
-
     return inspect(path, start, limit)
 
 
@@ -112,8 +112,6 @@ def show_all(parent: str, *, start: int, limit: int, decode: str | None, raw: bo
 
 def _read(directory: str, start: int, limit: int, decode: str | None, raw: bool, output: str | None) -> dict[str, Any]:
     """Returns what the directory holds: its metadata first, then its entries for JSON or for the table."""
-    from . import _changed_rows
-
     # Without --decode the decoder is the one that the program has set (`cli_main`).
     decoder = _decode.load(decode) if decode else get_deserializer("log_entry", "entry_data")
     found = report(directory, start, limit)

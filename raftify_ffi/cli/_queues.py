@@ -5,7 +5,7 @@ import json
 import signal
 import time
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -13,9 +13,8 @@ from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
-
-if TYPE_CHECKING:
-    from ..kit import Shared, TimerInfo
+lazy from ..kit import Shared, TimerInfo
+lazy from ..kit._queues.messages import Counts
 
 _STATES: Final = click.Choice(["waiting", "delayed", "taken", "dead"])
 _MAX_JOB_NUMBER: Final = (1 << 63) - 1
@@ -136,8 +135,6 @@ def _show(addr: str, name: str | None, output: str | None) -> None:
     """
 
     async def look(shared: Shared) -> dict[str, dict[str, int]]:
-        from ..kit._queues.messages import Counts
-
         if name is not None:
             return {name: (await shared.queue(name).counts())._asdict()}
         return {one.name: Counts(*one[1:6])._asdict() for one in await shared.list_queues(limit=None)}

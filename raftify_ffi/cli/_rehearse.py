@@ -10,6 +10,7 @@ from . import _arguments, _options, _render
 from ._exit import CliError, InvalidUsage
 from ._persisted import report
 from ._rehearsal_reports import activation_lines, check_replay, replay_as_json, report_deployment
+lazy from ..testing._process import ProcessFailed
 lazy from ..testing._rehearsal import Rehearsal, Review
 
 _NOTHING_TO_COMPARE: Final = "give the directory of a node, or compare two Replicated classes with --against"
@@ -43,7 +44,6 @@ def rehearse(
     To use code from another directory, give its file: `--against ../before/bank.py:Accounts`. Nothing is written to
     DIR, and the node may be running.
     """
-    from ..testing._process import ProcessFailed
     from ..testing._rehearsal import load, rehearse, review, review_datastore
 
     if directory is None and against is None:

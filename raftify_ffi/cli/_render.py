@@ -14,12 +14,15 @@ from contextlib import contextmanager, suppress
 from typing import TextIO
 
 import click
+lazy from rich import box
 lazy from rich.console import Console, ConsoleOptions, RenderResult
+lazy from rich.measure import Measurement
 lazy from rich.table import Table
 lazy from rich.text import Text
 
 from .._util.escape import escape, escape_json
 from ._exit import InvalidUsage, failing_at_broken_pipe, one_line
+lazy from ._console import EscapingConsole
 
 #: The longest text of one value in a table. In JSON it is never cut.
 TABLE_WIDTH = 96
@@ -120,8 +123,6 @@ def print_json_array(pages: Iterable[Sequence[object]]) -> None:
 
 
 def console() -> Console:
-    from ._console import EscapingConsole
-
     # A pipe has no width. If a user asks for a table there, it must not be cut to 80 columns.
     width = None if sys.stdout.isatty() else 200
     return EscapingConsole(file=sys.stdout, width=width, markup=False, emoji=False, highlight=False, soft_wrap=False)
@@ -157,8 +158,6 @@ def size_text(size: float) -> str:
 
 def styled(text: str, style: str = "") -> Text:
     """Returns text for the console or a table. It is never parsed as markup."""
-    from rich.text import Text
-
     return Text(text, style=style)
 
 
@@ -172,10 +171,6 @@ def table(
     title: str | None, columns: Sequence[str], rows: Sequence[Sequence[object]], *, narrow: bool = False
 ) -> Table:
     """Returns a table. With `narrow` it has no lines between the columns, which saves some width."""
-    from rich import box
-    from rich.table import Table
-    from rich.text import Text
-
     form = box.SIMPLE_HEAD if narrow else box.HEAVY_HEAD
     made = Table(
         title=title and printable(title), title_justify="left", header_style="bold", title_style="bold", box=form
@@ -197,8 +192,6 @@ class Fitted:
         self._columns, self._rows, self._spare = columns, rows, spare
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        from rich.measure import Measurement
-
         for count in range(len(self._spare) + 1):
             kept = [at for at, name in enumerate(self._columns) if name not in self._spare[:count]]
             rows = [[row[at] for at in kept] for row in self._rows]

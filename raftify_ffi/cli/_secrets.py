@@ -5,6 +5,7 @@ import click
 from ._certificates import CLIENT_ROLES
 from ._options import sentence_option
 from ._render import print_json
+lazy from .._ffi.secrets import new_secret, new_tokens
 
 
 @click.group()
@@ -22,8 +23,6 @@ def secret_new(output: str) -> None:
     Or save it in a file, and set RAFTIFY_SECRET_FILE to its path. The secret grants all rights, so give
     applications a token instead.
     """
-    from .._ffi.secrets import new_secret
-
     _show(output, "secret", new_secret())
 
 
@@ -38,8 +37,6 @@ def secret_token(role: str, output: str) -> None:
     valid for as long as the nodes have that secret. During a rotation, the output has a token for each secret,
     separated by commas. Use it as one value.
     """
-    from .._ffi.secrets import new_tokens
-
     _show(output, "token", new_tokens(role))
 
 

@@ -26,6 +26,10 @@ from ._quota import Size
 from ._serve_logs import logging_to_stderr
 from ._serve_options import IdOrHostname, ServeCommand, id_from_hostname, read_config
 from ._variables import VariableOption, check_variables
+lazy from .. import Config, kit, run
+lazy from .._bridge.stored_kind import other_kind
+lazy from .._ffi.offline import inspect
+lazy from .._model.config import SQL_DURATIONS, SQL_SIZES, credentials_of
 
 _DEFAULT_PEERS: Final = f"1={DEFAULT_ADDR}"
 _option: Final = partial(click.option, cls=VariableOption)
@@ -35,8 +39,6 @@ _OPEN_FILES: Final = 65_536
 
 def _parse_sql_settings(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, Any]:
     """Returns the keyword arguments for `SqliteStore`, which validates them."""
-    from .._model.config import SQL_DURATIONS, SQL_SIZES
-
     settings: dict[str, Any] = {}
     for text in given:
         name, _, value = text.partition("=")
@@ -191,9 +193,6 @@ def _serve(
 
     Ctrl-C, SIGTERM and SIGHUP shut the node down gracefully. To keep it running after you log out, use nohup.
     """
-    from .. import Config, kit, run
-    from .._model.config import credentials_of
-
     if sql_settings and not sql:
         raise click.UsageError("--sql-setting needs --sql")
     if extensions and not sql:
@@ -272,8 +271,6 @@ def _default_sql_quota(disk: DiskPlan, database: Path) -> int:
 
 def _database_path(log_dir: str, node_id: int, sql: bool) -> Path:
     """Returns the file of an SQL node. Raises `CliError` if `log_dir` holds another kind of node."""
-    from .._bridge.stored_kind import other_kind
-
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))
     if (found := other_kind(parent / own, SQL_STORE if sql else KIT_STORE)) is not None:
@@ -294,8 +291,6 @@ def _check_default_peers(log_dir: str, node_id: int) -> None:
 
     A node announces the address it was started with to its cluster, so a default must never replace a stored one.
     """
-    from .._ffi.offline import inspect
-
     own = f"node-{node_id}"
     parent = Path(expand_path("log_dir", log_dir, holding=own))
     for directory in [parent / own] if (parent / own).exists() else sorted(parent.glob("node-*")):

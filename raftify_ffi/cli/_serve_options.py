@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from . import _arguments
 from ._exit import InvalidUsage
 from ._variables import SERVE_PREFIX
+lazy from .._model.config import read_toml, remedy, table_of
 
 #: The value of --id that derives the id from the host name.
 HOSTNAME: Final = "hostname"
@@ -43,8 +44,6 @@ class ServeCommand(click.Command):
 
 def read_config(context: click.Context, parameter: click.Parameter, value: str | None) -> dict[str, Any]:
     """The callback of --config. Makes `[serve]` the defaults of the other options, and returns the remaining settings."""
-    from .._model.config import read_toml, remedy, table_of
-
     if value is None or context.resilient_parsing:
         return {}
     file = _arguments.path(context, parameter, value)

@@ -7,6 +7,7 @@ from typing import Final
 
 from .._model.url import is_url
 from . import _cluster
+lazy from .. import kit
 lazy from ..kit import Shared
 
 #: The seconds within which a node has to accept the first connection.
@@ -18,8 +19,6 @@ async def connected(addr: str) -> AsyncIterator[Shared]:
     """Connects to the kit. Nodes that are down stay in the list, because they may return while a command runs."""
     addrs = _cluster.split_addrs([addr])
     alive = await _cluster.first_alive(addrs, _CONNECT_TIMEOUT_S)
-    from .. import kit
-
     targets = [addr] if is_url(addr) else dict.fromkeys([*alive, *addrs])
     async with kit.connect(*targets, **_cluster.chosen_credentials().arguments()) as shared:
         yield shared

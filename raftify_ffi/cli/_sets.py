@@ -6,7 +6,9 @@ from typing import Any, Final
 import click
 
 from . import _calls, _options, _paging, _render, _service, _values
-lazy from ..kit import Shared
+lazy from ..kit import Sets, Shared
+lazy from ..kit._common.values import value_of
+lazy from ..kit._connect import part_of
 
 #: The number of members that one command removes. Other commands wait while it runs.
 _BATCH_MEMBERS: Final = 2000
@@ -19,9 +21,6 @@ def _sets() -> None:
 
 async def _pages(shared: Shared, name: str) -> AsyncIterator[list[bytes]]:
     """Yields the encoded members of a set."""
-    from ..kit import Sets
-    from ..kit._connect import part_of
-
     part, names = part_of(shared, "sets")
     after = None
     while page := await part.call(Sets.member_page, names.stored(name), after):
@@ -34,8 +33,6 @@ async def _pages(shared: Shared, name: str) -> AsyncIterator[list[bytes]]:
 @_paging.options
 def _list(addr: str, **page: Any) -> None:
     """List the sets with their sizes."""
-    from ..kit import Sets
-
     _paging.list_numbers(addr, "sets", Sets.set_page, ("set", "members"), **page)
 
 
@@ -47,8 +44,6 @@ def _show(addr: str, name: str) -> None:
     """Show the members of SET as JSON."""
 
     async def read(shared: Shared) -> list[Any]:
-        from ..kit._common.values import value_of
-
         return [value_of(data) async for page in _pages(shared, name) for data in page]
 
     members = sorted(_service.ask(addr, read), key=lambda member: (type(member).__name__, member))
@@ -87,9 +82,6 @@ def _delete(addr: str, name: str, output: str) -> None:
     """Delete SET. Members are removed in batches, so a member that is added meanwhile may remain."""
 
     async def delete(shared: Shared) -> int:
-        from ..kit import Sets
-        from ..kit._connect import part_of
-
         part, names = part_of(shared, "sets")
         stored = names.stored(name)
         removed = 0

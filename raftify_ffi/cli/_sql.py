@@ -18,9 +18,17 @@ from .._model.url import duration_option
 from .._util.escape import escape
 from . import _arguments, _calls, _cluster, _endpoints, _options, _render
 from ._exit import CliError, ExitCode
+lazy from .._calls.caller import caller_of
 lazy from .._sql.client.blocking_sessions import BlockingSession
+lazy from .._sql.client.queries import run_query
 lazy from .._sql.client.results import Result
-lazy from ..kit import Rows
+lazy from .._sql.client.scripts import check_comments, statements_of
+lazy from .._sql.client.sessions import Settings
+lazy from .._sql.client.termination import terminate
+lazy from .._sql.errors import QUERY_WRITES
+lazy from ..kit import Rows, SqliteStore
+lazy from . import _sql_dumps
+lazy from ._sql_shell import Shell
 
 #: A result is formatted one page at a time. A page ends after this many values, or this much text.
 _PAGE_VALUES: Final = 10_000
@@ -35,12 +43,6 @@ _TRANSACTION_ID: Final = re.compile(r"[0-9a-f]{8}")
 def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: str | None) -> None:
     """Runs one statement, as a query if it changes nothing and otherwise on every node, or several in one
     transaction."""
-    from .._calls.caller import caller_of
-    from .._sql.client.queries import run_query
-    from .._sql.client.scripts import check_comments, statements_of
-    from .._sql.errors import QUERY_WRITES
-    from ..kit import SqliteStore
-
     check_comments(sql)
     statements = statements_of(sql)
     if len(statements) > 1 and parameters:
@@ -69,9 +71,6 @@ def run(addr: str, sql: str, parameters: Sequence[str], timeout: float, output: 
 
 
 def _end_transaction(addr: str, name: str, timeout: float, output: str | None) -> None:
-    from .._calls.caller import caller_of
-    from .._sql.client.termination import terminate
-
     with _on_database():
         owner = _cluster.change(addr, timeout, lambda client: terminate(caller_of(client), name, timeout))
     if _render.wants_json(output):
@@ -110,9 +109,6 @@ def _on_database() -> Iterator[None]:
 @contextlib.contextmanager
 def _session(addrs: Sequence[str], timeout: float) -> Iterator[BlockingSession]:
     """Connects for the shell or an import. Their statements get more time, unless --timeout is given."""
-    from .._sql.client.blocking_sessions import BlockingSession
-    from .._sql.client.sessions import Settings
-
     asyncio.run(_cluster.first_alive(addrs, timeout))
     settings = Settings(addrs, _cluster.chosen_credentials(), timeout, pragmas={"foreign_keys": 1})
     settings.is_stale = _endpoints.reads_stale()
@@ -146,8 +142,6 @@ def _show(found: Sequence[Result], output: str | None) -> None:
 
 def _pages(result: Result) -> Iterator[Rows]:
     """Yields the rows of a result in at least one page."""
-    from ..kit import Rows
-
     page, chars = Rows(columns=result.columns), 0
     for row in result:
         if chars >= _PAGE_CHARS or len(page) * len(row) >= _PAGE_VALUES:
@@ -238,10 +232,6 @@ def sql(
     Unless you pass --timeout, a large result may take as long as its rows keep arriving, and a statement in the shell
     or in an import may take 60 seconds.
     """
-    from ..kit import Rows
-    from . import _sql_dumps
-    from ._sql_shell import Shell
-
     addrs = _cluster.split_addrs([addr])
     if (url := _endpoints.chosen_url()) is not None and url.prefix:
         raise CliError(

@@ -14,6 +14,8 @@ from .._util.cancel_scope import cancel_all
 from . import _render
 from ._exit import CliError, ExitCode
 from ._node_status import NodeStatus, node_status
+lazy from .._calls.caller import caller_of
+lazy from .._calls.integrity import lacks_version
 lazy from .._client.client import RaftServiceClient
 lazy from .._model.status import Status
 
@@ -49,8 +51,6 @@ class _StallWarning:
 
 async def wait_until_caught_up(addr: str, status: NodeStatus, timeout: float) -> None:
     """Waits until a node has applied what it had committed at `status`, unless it cannot."""
-    from .._calls.integrity import lacks_version
-
     target = status.commit_index
     stall = _StallWarning()
     while status.applied_index < target and not status.is_in_repair:
@@ -75,8 +75,6 @@ async def with_stall_warnings[T](client: RaftServiceClient, what: str, work: Awa
 
 
 async def _warn_of_stalls(client: RaftServiceClient, what: str, timeout: float) -> None:
-    from .._calls.caller import caller_of
-
     stall = _StallWarning()
     led_at = time.monotonic()
     has_warned = False

@@ -8,6 +8,7 @@ from itertools import chain, islice
 from typing import Any, Final
 
 import click
+lazy from rich import cells
 lazy from rich.text import Text
 
 from .._replicated.api.inspection import StoredField, json_line
@@ -126,8 +127,6 @@ class _Grid:
     """Fits columns into the terminal. In a pipe, nothing is cut."""
 
     def __init__(self, headings: list[str], sample: list[list[Any]]) -> None:
-        from rich import cells
-
         self._width_of, self._resized = cells.cell_len, cells.set_cell_size
         self._headings = headings
         self._is_limited = sys.stdout.isatty()

@@ -13,6 +13,7 @@ from .._model.credentials import SECRET_VARIABLES, VARIABLES, Credentials, is_an
 from .._model.paths import unquoted
 from .._util.key_text import has_credential, without_credentials
 from ._exit import InvalidUsage
+lazy from .._model.config import table_of
 
 SERVE_PREFIX: Final = "RAFTIFY_SERVE_"
 _PREFIX: Final = "RAFTIFY_"
@@ -87,8 +88,6 @@ def _stem(name: str) -> str:
 
 
 def _advice(name: str, known: Collection[str]) -> str:
-    from .._model.config import table_of
-
     stem, by_stem = _stem(name), {_stem(one): one for one in (*sorted(known), *VARIABLES)}
     if stem not in by_stem and (table := table_of(stem.lower())) is not None:
         return f"set {stem.lower()} in {f'the table {table} of ' if table else ''}the file of --config"

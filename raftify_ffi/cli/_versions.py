@@ -3,6 +3,7 @@
 import json
 from collections.abc import Awaitable
 from typing import Any
+lazy from importlib import metadata
 
 import click
 
@@ -23,8 +24,6 @@ def version(context: click.Context, output: str | None) -> None:
     """Show the package version. Use `show` and `set` for the version of the cluster's state machine."""
     if context.invoked_subcommand is not None:
         return
-    from importlib import metadata
-
     try:
         number = metadata.version("raftify_ffi")
     except metadata.PackageNotFoundError as error:

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+lazy import termios
+lazy import tty
 
 from rich.text import Text
 
@@ -118,9 +120,6 @@ class Keys:
         if sys.stdin is None or not sys.stdin.isatty():
             yield
             return
-        import termios
-        import tty
-
         number, loop = sys.stdin.fileno(), asyncio.get_running_loop()
 
         def pressed() -> None:

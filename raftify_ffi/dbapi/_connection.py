@@ -151,9 +151,7 @@ class Connection:
         self._runner = runner
         self._local: LocalQueries | None = None
         if runner.settings.local is not None:
-            from .._sql.local import queries
-
-            self._local = queries.LocalQueries(runner.settings.local, runner)
+            self._local = LocalQueries(runner.settings.local, runner)
         self._closed = False
         self._registered: set[str] = set()
         self._autocommit: bool | int = LEGACY_TRANSACTION_CONTROL

@@ -13,6 +13,7 @@ from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
+lazy from ..._replicated.api.datastores import answer_admin_query
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 
@@ -64,8 +65,6 @@ class ClassHost(MachineHost):
         self._reports.set_notice("mistakes", self.finder.findings.notice(), is_alarm=False)
 
     def answer_admin_query(self, data: bytes) -> bytes:
-        from ..._replicated.api.datastores import answer_admin_query  # most deterministic classes never need it
-
         return answer_admin_query(self._machine, data)
 
     def report_query_error(self, error: Exception) -> None:

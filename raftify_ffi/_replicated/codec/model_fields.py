@@ -13,6 +13,7 @@ from datetime import date, datetime
 from typing import Annotated, Any, Final, Literal, NamedTuple, Optional, Union
 
 import msgspec
+lazy import pydantic
 
 from .defaults import is_constant_factory
 from .json_type import Json
@@ -84,8 +85,6 @@ def _with_metadata(annotation: Any, metadata: Sequence[Any]) -> Any:
 
 def prepare_model(cls: Any) -> None:
     """Resolves a model's forward references. Raises `TypeError` unless its instances are nothing but their fields."""
-    import pydantic
-
     name = cls.__name__
     if cls is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields to store; name your own model")

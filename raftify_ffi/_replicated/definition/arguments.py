@@ -197,8 +197,6 @@ def _pattern_check(info: seen.Type) -> PatternCheck | None:
     if not strings:
         return None
 
-    from ..codec.patterns import PatternCheck  # few classes need its matcher
-
     return PatternCheck(info, strings) or None
 
 

@@ -11,6 +11,7 @@ from ..codec.annotations import analyze_type
 from ..table.typed import Table
 from .atomic_classes import has_parts
 from .interface import Interface
+lazy from ..codec.any_as_json import with_any_as_json
 
 
 class Benefit(enum.Enum):
@@ -43,8 +44,6 @@ def derives_from_kit_class(cls: type[Any]) -> bool:
 
 def are_rejected_only_for_any(annotations: Iterable[Any]) -> bool:
     """Returns whether a datastore accepts these types, although other classes do not."""
-    from ..codec.any_as_json import with_any_as_json  # only a rejected class needs it
-
     rejected = [one for one in annotations if not _is_supported(one)]
     return bool(rejected) and all(_is_supported(with_any_as_json(one)) for one in rejected)
 

@@ -7,6 +7,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
+lazy import sqlite3
 
 from ..._errors import StorageError
 from ..datastore.entries import Entry
@@ -14,8 +15,6 @@ from ..datastore.entries import Entry
 
 class LogChanges:
     def __init__(self) -> None:
-        import sqlite3  # Python can be built without it, and only this class needs it
-
         #: The newest encoded schema, if an entry has extended it.
         self.schema: bytes | None = None
         self.fields: dict[str, bytes] = {}

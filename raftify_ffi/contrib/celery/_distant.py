@@ -11,6 +11,7 @@ from typing import Any, Final
 from kombu import serialization
 from kombu.exceptions import DecodeError, SerializerNotInstalled
 from kombu.utils.json import loads
+lazy from celery.worker import state
 
 from ... import RaftError, kit
 from ..._ffi.logs import package_logger
@@ -83,7 +84,5 @@ async def find_revoked(shared: kit.Shared, jobs: list[kit.Job[Any]]) -> list[str
 
 def revoke_here(ids: list[str]) -> bool:
     """Makes this worker discard the tasks. It is an event for the inbox, and delivers no message."""
-    from celery.worker import state  # producers need not import the worker
-
     state.revoked.update(ids)
     return False

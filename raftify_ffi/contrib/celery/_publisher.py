@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
@@ -29,9 +29,7 @@ from ._session import (
     session_for,
     through_outages,
 )
-
-if TYPE_CHECKING:
-    from ._transport import Transport
+lazy from ._transport import Transport
 
 Payload = dict[str, Any]
 

@@ -6,7 +6,7 @@ were granted before it, and the renewal finds out which ones are gone. If the st
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ..._model.background import spawn
 from .._common.part import PartProxy
@@ -14,9 +14,7 @@ from .._common.renewal import clock
 from .._common.retry import until_closed
 from .._common.tracker import StateTracker
 from .state import Leases
-
-if TYPE_CHECKING:
-    from .keeper import Claimed
+lazy from .keeper import Claimed
 
 #: Leases that are held for a shorter time cost no watch.
 _WATCH_DELAY_S: Final = 0.25

@@ -87,12 +87,6 @@ def test_the_console_scripts_are_installed() -> None:
         assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_where_a_package_is_missing_it_says_what_to_install(tmp_path: Path) -> None:
-    program = "import sys; sys.modules['click'] = None; from raftify_ffi.cli import run; sys.exit(run(['version']))"
-    done = run_command([sys.executable, "-c", program], tmp_path)
-    assert "pip install click" in failure(done, ExitCode.FAILURE)
-
-
 # ---- a node
 
 

@@ -434,7 +434,7 @@ def test_serve_passes_settings_to_the_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     stores: list[kit.SqliteStore] = []
-    monkeypatch.setattr("raftify_ffi.run", lambda store, **_: stores.append(store))
+    monkeypatch.setattr("raftify_ffi.cli._serve.run", lambda store, **_: stores.append(store))
 
     def serve(*settings: str) -> int:
         return _app.execute(["serve", "--sql", f"--log-dir={tmp_path}", *(f"--sql-setting={one}" for one in settings)])

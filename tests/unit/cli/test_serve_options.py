@@ -28,7 +28,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def started(monkeypatch: pytest.MonkeyPatch) -> list[Config]:
     """Collects the settings with which `serve` would run its node."""
     configs: list[Config] = []
-    monkeypatch.setattr("raftify_ffi.run", lambda _store, config, **_: configs.append(config))
+    monkeypatch.setattr("raftify_ffi.cli._serve.run", lambda _store, config, **_: configs.append(config))
     monkeypatch.setattr(_serve, "unmap_large_buffers", lambda: None)
     monkeypatch.setattr(_serve, "use_small_threads", lambda: None)
     return configs

@@ -73,7 +73,7 @@ def test_no_option_or_variable_of_the_cli_repeats_a_key(
 ) -> None:
     key = FORMS[form]
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("raftify_ffi.run", lambda *_, **__: pytest.fail("the node was started"))
+    monkeypatch.setattr("raftify_ffi.cli._serve.run", lambda *_, **__: pytest.fail("the node was started"))
     for name in ("CERT", "KEY", "CA"):
         monkeypatch.setenv(f"RAFTIFY_TLS_{name}", "file.pem")
     for option in [*app.params, *COMMANDS[0].params]:
