@@ -357,7 +357,7 @@ class RaftServiceClient:
         with advice_for_failed_upgrade(number):
             await self._caller.request("set_version()", request, timeout, number)
 
-    # ---- names of earlier releases -----------------------------------------------------------------------------------
+    # ---- names of raftify-py -----------------------------------------------------------------------------------------
 
     @classmethod
     async def build(

@@ -1,7 +1,7 @@
 """The engine's client object, and its registration with a bridge.
 
 The connection outlives its `RaftServiceClient` until it is freed. A client that is dropped without `close()`, as
-applications of earlier releases do, therefore does not leak its connections.
+programs for raftify-py do, therefore does not leak its connections.
 """
 
 import asyncio

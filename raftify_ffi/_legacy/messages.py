@@ -1,4 +1,4 @@
-"""The messages of earlier releases, as plain objects with attributes. `get_x`/`set_x` are aliases of the attributes."""
+"""The messages of raftify-py, as plain objects with attributes. `get_x`/`set_x` are aliases of the attributes."""
 
 import enum
 from collections.abc import Callable

@@ -99,7 +99,7 @@ class Peers(MutableMapping[int, Peer]):
     def __repr__(self) -> str:
         return f"Peers({ {node_id: str(peer) for node_id, peer in self._peers.items()} })"
 
-    # The names of earlier releases.
+    # The names of raftify-py.
 
     def is_empty(self) -> bool:
         """Returns whether there are no members."""

@@ -1,4 +1,4 @@
-"""`RaftNode`: the node handle of earlier releases, which delegates to `Raft`. Arguments stored by `prepare_x` are used
+"""`RaftNode`: the node handle of raftify-py, which delegates to `Raft`. Arguments stored by `prepare_x` are used
 by the next `x()` call on the same handle.
 """
 
@@ -55,7 +55,7 @@ class RaftNode:
         """Stores a Raft message for this handle's next `send_message()` call that has no argument."""
         self._prepared["send_message"] = message
 
-    #: An alias: the first release's type stubs had `prepare_message`, but its library had `prepare_send_message`.
+    #: An alias: raftify-py's first type stubs had `prepare_message`, but its library had `prepare_send_message`.
     prepare_send_message = prepare_message
 
     async def send_message(self, message: Message | None = None, *, timeout: Timeout = DEFAULT) -> None:

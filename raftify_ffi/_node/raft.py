@@ -176,7 +176,6 @@ class Raft[S]:
         return cast("type[Raft[T]]", cls)(node_id, raft_addr, store, cfg if config is None else config, peers)
 
     @classmethod
-    @also(addr="raft_addr", fsm="store", initial_peers="peers")
     def build_blocking[T](
         cls,
         node_id: int,

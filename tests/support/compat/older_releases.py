@@ -12,13 +12,6 @@ from support.running.processes import run_command
 #: The commit of the only release that may share a cluster with this one.
 PREVIOUS_RELEASE = "afa13a8"
 
-#: This release's CLI, whose nodes support only the library format of 0.2.0.
-CLI_IN_FORMAT_2 = [
-    sys.executable,
-    "-c",
-    "from raftify_ffi import cli; from raftify_ffi._replicated.machine import machine as m; m.NEWEST_FORMAT = 2; cli.main()",
-]
-
 
 def older_environment() -> dict[str, str]:
     """Returns the environment variables with which a program uses the previous release."""

@@ -1,5 +1,5 @@
-"""Programs that were written for the previous release keep working: no name that they use has gone or
-changed its meaning."""
+"""A program that follows the user docs of the previous release keeps working: every name that they show is still there,
+with the same meaning."""
 
 import os
 import shutil
@@ -15,9 +15,27 @@ from support.compat.older_releases import PREVIOUS_RELEASE
 from support.locations import PROGRAMS, ROOT
 from support.running.processes import free_ports, run_command
 
+#: Recorded names that those docs do not show, or call former. They may change or go. The names of raftify-py, of the
+#: DB-API and of the kit's parts do not belong here, because other promises cover them.
+UNDOCUMENTED = {
+    "FreesSpaceFn",
+    "StateSizeFn",
+    "raftify_ffi.Command.is_heartbeat",
+    "raftify_ffi.Command.of().is_heartbeat",
+    "raftify_ffi.Config.changes_to",
+    "raftify_ffi.Query.is_heartbeat",
+    "raftify_ffi.Refused.of_the_library",
+    "raftify_ffi.Refused.to_text",
+    "raftify_ffi.Table.PACKED_FORMAT",
+    "raftify_ffi.Table.dict_steps",
+    "raftify_ffi.Table.hand_over",
+}
 
-def test_what_was_written_against_it_finds_every_name_as_it_was() -> None:
+
+def test_every_documented_name_of_the_previous_release_keeps_its_meaning() -> None:
     recorded = interface.read((interface.RECORDED / f"{PREVIOUS_RELEASE}.txt").read_text(encoding="utf-8"))
+    assert recorded.keys() >= UNDOCUMENTED
+    recorded = {name: text for name, text in recorded.items() if name not in UNDOCUMENTED}
     # The old default let edited code rewrite acknowledged commands.
     recorded = {name: text.replace("changed_code='report'", "changed_code='refuse'") for name, text in recorded.items()}
     declared = (ROOT / "include" / "raftify.h").read_text(encoding="utf-8")
