@@ -26,6 +26,7 @@ UNDOCUMENTED = {
     "raftify_ffi.Query.is_heartbeat",
     "raftify_ffi.Refused.of_the_library",
     "raftify_ffi.Refused.to_text",
+    "raftify_ffi.Replicated.raft.random.of",
     "raftify_ffi.Table.PACKED_FORMAT",
     "raftify_ffi.Table.dict_steps",
     "raftify_ffi.Table.hand_over",

@@ -244,6 +244,8 @@ def _bases(kind: type) -> Iterator[str]:
     for base in kind.__bases__:
         if is_ours(base) and base not in exported().values():
             yield from _bases(base)
+        elif base is enum.StrEnum:
+            yield from ("str", "Enum")
         elif base is not object and base.__module__ not in ("abc", "typing"):
             yield base.__name__
 
