@@ -16,7 +16,7 @@ import typing
 from decimal import Decimal
 from typing import Generic, Optional, TypeVar
 from pydantic import AfterValidator, AwareDatetime, BaseModel, Field, conint
-from typing_extensions import NotRequired, TypedDict
+from typing import NotRequired, TypedDict
 from raftify_ffi import Json
 T = TypeVar("T")
 Stars = Annotated[int, msgspec.Meta(ge=1, le=5)]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeAliasType, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeAliasType, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
@@ -15,6 +15,7 @@ import pydantic
 import pytest
 from msgspec import msgpack
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, JsonValue, PositiveInt, create_model
+from typing_extensions import TypedDict  # as applications that also support older Pythons do
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, Table, command
 from raftify_ffi._replicated.codec.annotations import analyze_type
