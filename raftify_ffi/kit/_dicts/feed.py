@@ -12,8 +12,8 @@ from ..._ffi.timeouts import Timeout
 from .._common.part import PartProxy
 from .._common.retry import with_retries
 from .._common.tracker import StateTracker
-from .history import Change
-from .state import Changes, Dicts, KeyPage
+from .history import Change, Changes
+from .state import Dicts, KeyPage
 
 #: The keys in each query of a scan. Commands wait while a node answers it.
 PAGE_KEYS: Final = 2000

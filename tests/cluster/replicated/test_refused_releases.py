@@ -26,7 +26,6 @@ from raftify_ffi import (
     WrongDirectory,
 )
 from raftify_ffi._bridge.recording import recorded
-from raftify_ffi._model.call_format import split_expected
 from raftify_ffi._node.classes.changed_code import CodeWatch
 from raftify_ffi._node.shutdown import Shutdown
 from raftify_ffi._node.store_host import StoreHost
@@ -559,26 +558,6 @@ async def test_no_older_caller_reads_a_removed_field(load: Load, node: Node, rec
         assert await client.at("desks", 1).call(new.Desk.get) == [new.Card(7, seats=2)]
         with pytest.raises(Refused, match="paid`, which was renamed, moved or removed"):
             await client.at("desks", 1).call(old.Desk.get)
-
-
-async def test_a_query_of_a_part_falls_back_for_a_node_of_0_5_0(
-    load: Load, node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    wrapped = []
-
-    def ignore_wrapper(data: bytes) -> tuple[list[str], bytes]:
-        wrapped.append(bool(split_expected(data)[0]))
-        return [], data
-
-    monkeypatch.setattr("raftify_ffi._replicated.machine.queries.split_expected", ignore_wrapper)
-    module = load(DESKS, {"RECORD": "@dataclass\nclass Card:", "FIELD": "", "KEYWORDS": "version=1", "$": ""})
-    async with node(module) as raft, RaftServiceClient.connect(raft.addr) as client:
-        await raft.call(module.Till.take)
-        assert await client.at("desks", 1).call(module.Desk.get) == [module.Card(7, seats=2)]
-        assert wrapped == [True, False]
-        assert await anext(client.at("desks", 1).watch(module.Desk.get)) == [module.Card(7, seats=2)]
-        with pytest.raises(Refused, match="counters"):
-            await client.at("counters", 1).call(module.Desk.get)
 
 
 async def test_messages_name_the_difference_all_directories_and_older_backups(

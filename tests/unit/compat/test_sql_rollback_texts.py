@@ -1,4 +1,4 @@
-"""Clients, including those of the previous release, recognise a rollback by its text."""
+"""Clients recognise a rollback by its text, so it must not change between releases."""
 
 import pytest
 
