@@ -32,9 +32,8 @@ def _reason(status: NodeStatus, format: LibraryFormat, node: int) -> str:
     is_connected = node in status.peers and status.peers[node].connected
     if node != status.node_id and not is_connected:
         return "not connected"
-    is_upgraded = format.supported.get(node, 1) >= max(format.supported.values(), default=1)
-    if not is_upgraded:
-        return "needs an upgrade"
+
+    has_newest_format = format.supported.get(node, 1) >= max(format.supported.values(), default=1)
     known = status.versions.known.values() if status.versions else ()
     is_sql = status.switch_check_index is not None or any(SQL_PAGES_VERSION in versions for versions in known)
-    return "not ready for the switch to pages" if is_sql else "does not request it"
+    return "not ready for the switch to pages" if is_sql and has_newest_format else "needs an upgrade"
