@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, AsyncExitStack, contextmanager, n
 from pathlib import Path
 from typing import Any
 from unittest import mock
+from unittest.mock import patch
 
 import pytest
 
@@ -306,7 +307,8 @@ async def test_a_version_that_would_go_wrong_is_not_proposed(
 
 
 async def test_an_automatic_migration_waits_for_its_library_format(load: Load, node: Node) -> None:
-    await sell(node, load(PROGRAM))
+    with patch("raftify_ffi._replicated.machine.machine.NEWEST_FORMAT", 2):
+        await sell(node, load(PROGRAM))
     text = 'class Till(Replicated, version=2, before=Till, activate="auto"):\n    total: float = 0.0\n    tax: int = 3'
     async with node(load(PROGRAM + text), changed_code="refuse") as raft:
         await until(lambda: raft.store.raft.version == 2 and raft.status.versions.in_force == 2)
