@@ -255,9 +255,14 @@ class Pair:
         """Returns a sentence that names the edits, without its full stop."""
         if self._source_change is SourceChange.UNKNOWN:
             return "The edits cannot be named, because one of the releases has no source digests"
-        if self._source_change is SourceChange.SAME:
-            return "The source is the same, so look for a value from the environment or from another package"
-        return f"In the source, {listed_edits(self.edits())}"
+        if self._source_change is not SourceChange.SAME:
+            return f"In the source, {listed_edits(self.edits())}"
+        if self.other.code.python not in ("", self.mine.code.python):
+            return (
+                "The source is the same, but Python's version differs. If a command's result depends on that, stop "
+                "all nodes gracefully on the previous version before you change it"
+            )
+        return "The source is the same, so look for a value from the environment or from another package"
 
     # ---- verdicts ----------------------------------------------------------------------------------------------------
 

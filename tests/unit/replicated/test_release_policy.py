@@ -219,6 +219,13 @@ def test_a_refusal_names_the_edited_constant(load: Load, tmp_path: Path) -> None
         assert ".FEES` was edited" in str(conflict_with_member(pair_of(new, announced(old)), 2, start, 1, 1))
 
 
+@pytest.mark.parametrize(("python", "cause"), [("cpython-314", "Python's version"), ("", "the environment")])
+def test_another_python_is_named_as_the_cause_of_a_difference(load: Load, python: str, cause: str) -> None:
+    new = release(load(PROGRAM))
+    old = replace(new, code=replace(new.code, python=python), source=new.source.on_older_python())
+    assert cause in pair_of(new, old).edits_text()
+
+
 def test_an_edit_under_a_generated_wrapper_can_be_accepted(load: Load, tmp_path: Path) -> None:
     def imported(*edits: dict[str, str]) -> Release:
         return release(load(PROGRAM, WRAPPED, *edits))
