@@ -38,7 +38,7 @@ class _Run(Release):
 
 
 class _Deployments(msgspec.Struct):
-    #: False in the record of an archive, or of a release up to 0.5.0. Its last run then stands for `last`.
+    #: False in the record of an archive, and in the oldest records. Its last run then stands for `last`.
     is_kept: bool = False
     #: The last release that could read the state, and the one before it.
     last: Release | None = None

@@ -118,7 +118,7 @@ def contested_entries(until: int) -> WrongDirectory:
 def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -> None:
     """Raises `WrongDirectory` if a changed default would change the rows of a table.
 
-    Only the snapshots of releases up to 0.5.0 do not record these defaults.
+    Only a snapshot whose header lacks `row_defaults` is affected.
     """
     if interface.is_datastore:  # its schema records them
         return

@@ -306,7 +306,7 @@ class Walk:
                 closed = self._closed_over(function, value) if name == "LOAD_DEREF" else ""
                 # With source, `_global` decides. A value could differ between nodes.
                 yield self.refer(found, None) or f"{value}={closed or constant}"
-            elif name.endswith(("_ATTR", "_METHOD")) and isinstance(value, str):
+            elif name.endswith("_ATTR") and isinstance(value, str):
                 parent = self._free(function, previous) if isinstance(previous, str) else None
                 if isinstance(parent, types.ModuleType):
                     yield self.refer(global_value(vars(parent), value), None) or value
