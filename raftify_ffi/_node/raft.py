@@ -54,7 +54,9 @@ from .requested_ids import completed_ticket, request_id, resolve_id, split_addre
 from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
+lazy from .._client.client import RaftServiceClient, client_for
 lazy from .blocking import BlockingRaft
+lazy from .join import ClusterJoin
 lazy from .legacy_handle import RaftNode
 
 
@@ -196,8 +198,6 @@ class Raft[S]:
                 raft.call(Accounts.deposit, "ann", 10)
             ```
         """
-        from .blocking import BlockingRaft
-
         return BlockingRaft(Raft.build(node_id, raft_addr, store, cfg, peers, config=config))
 
     # ---- starting and stopping ---------------------------------------------------------------------------------------
@@ -761,9 +761,6 @@ class Raft[S]:
         Raises:
             MembershipError: No member has the id given as `replace`.
         """
-        from .._client.client import RaftServiceClient
-        from .join import ClusterJoin
-
         refuse_inside_store("join_cluster()")
         join = ClusterJoin(cast("type[Raft[T]]", cls), raft_addr, store, cfg, seeds, timeout, replace)
         async with RaftServiceClient.connect(*seeds, **join.credentials.arguments()) as client:
@@ -803,8 +800,6 @@ class Raft[S]:
         If the node's `Config` has `secret`, `secret_file`, `insecure` or `tls`, pass the same here. The variables apply
         as they do to the node.
         """
-        from .._client.client import RaftServiceClient
-
         refuse_inside_store("request_id()")
         own_addr, peers = split_addresses(addrs, raft_addr, peer_addr)
         credentials = Credentials.of(tls, secret=secret, secret_file=secret_file, insecure=insecure).as_node()
@@ -914,8 +909,6 @@ class Raft[S]:
         `timeout`, the call continues as long as it makes progress. It raises the same errors as
         `RaftServiceClient.backup`.
         """
-        from .._client.client import client_for
-
         refuse_inside_store("backup()")
         _, left = await self._caller.opened(timeout)
         others = [peer.addr for peer in self.status.peers.values() if peer.addr]
@@ -1000,8 +993,6 @@ class Raft[S]:
 
     def get_raft_node(self) -> RaftNode:
         """Returns a new `RaftNode`, the handle that raftify-py uses. Handles do not share prepared arguments."""
-        from .legacy_handle import RaftNode
-
         return RaftNode(self)
 
     def prepare_join(self, ticket: ClusterJoinTicket) -> None:
