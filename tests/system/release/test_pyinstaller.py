@@ -2,12 +2,14 @@
 
 import shutil
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
 
 from support.infrastructure.wheels import built_wheel, new_environment, run
 from support.locations import PROGRAMS, ROOT
+from support.plugins.skips import not_applicable
 from support.running.processes import free_ports, run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.xdist_group("pyinstaller"), pytest.mark.hangs_after(1200)]
@@ -17,6 +19,9 @@ SOURCE = (PROGRAMS / "frozen_app.py").read_text()
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if not any(Path(sysconfig.get_config_var("LIBDIR")).glob("libpython3*")):
+        not_applicable("PyInstaller needs a Python that was built with its shared library")
+
     directory = tmp_path_factory.mktemp("pyinstaller")
     python = new_environment(sys.executable, directory / "venv")
     # Unlike the locked pip, an old one cannot take hashes from constraints.
