@@ -25,12 +25,16 @@ class Plain(Replicated):
 
 class Bell(Timed):
     count: int = 0
+    rung: int = 0
 
     @command
     def add(self) -> int:
         self.count += 1
         self.alarms.set(str(self.count), 0.05)
         return self.count
+
+    def on_alarm(self, name: str) -> None:
+        self.rung += 1
 
 
 class Calendar(Replicated):
