@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import connect_blocking, kit
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
 from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, Program, free_addrs, script, serve
 from support.locations import PROGRAMS
@@ -128,7 +128,8 @@ def upgraded_under_load(
             found = first.status(timeout=TIMEOUT).format
         assert found is not None
         old_format = found.active
-        keeps_format = old_format == NEWEST_FORMAT
+        new_format = SQL_FORMAT if service == "sql" else NEWEST_FORMAT
+        keeps_format = old_format == new_format
 
         # Node 1 starts from a snapshot of the old release, and the others replay their whole logs.
         snapshot(1)
@@ -142,7 +143,7 @@ def upgraded_under_load(
         wait_for_format(peers[2], old_format, waiting_for=[] if keeps_format else [3])
         restart(3, "new")
         for addr in peers.values():
-            wait_for_format(addr, NEWEST_FORMAT, waiting_for=[])
+            wait_for_format(addr, new_format, waiting_for=[])
         # Node 1 restarts from a snapshot in the new format, and node 2 replays across the change of format.
         snapshot(1)
         restart(1, "new")
