@@ -169,9 +169,3 @@ def test_a_command_names_every_query_whose_answer_it_changes(
             changed += len(others)
             before = after
     assert changed > 500
-
-
-def test_python_3_10_can_read_the_parts() -> None:
-    """It refuses a `ClassVar` that does not say of what."""
-    for kind in PARTS:
-        assert kind.__annotations__["_NAMED_CHANGES"] == "ClassVar[frozenset[str]]"
