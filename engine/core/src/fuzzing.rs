@@ -23,7 +23,7 @@ use crate::types::request::{InSession, MemberChange, Request};
 use crate::types::roll_call::{History, Present, TermStart};
 use crate::types::wire::{
     DigestAnswer, DigestMark, DigestReport, Forward, ForwardAnswer, ForwardedProposal, Hello, MembershipContext,
-    PROTOCOL_VERSION, Welcome,
+    PROTOCOL_VERSION, RELEASE, Welcome,
 };
 
 /// Decodes an entry's context, which the library stores next to a command. It must either round-trip exactly
@@ -316,7 +316,7 @@ fn hello(input: &mut Unstructured<'_>, from: NodeId) -> Result<Hello> {
         repairs: input.arbitrary()?,
         awaits_admission: true,
         sends_reports: true,
-        release: String::new(),
+        release: if input.ratio(15, 16u8)? { RELEASE.into() } else { input.arbitrary()? },
         language: if input.ratio(1, 8u8)? { input.arbitrary()? } else { String::new() },
         enforce_state_quota: false,
         state_quota_is_derived: false,

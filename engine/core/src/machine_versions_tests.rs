@@ -10,13 +10,14 @@ use crate::types::error::Committed;
 use crate::types::machine::{MachineAnswer, MachineRequest};
 use crate::types::machine_version::parse;
 use crate::types::request::{Reply, Request};
-use crate::types::wire::{PROTOCOL_VERSION, Verdict};
+use crate::types::wire::{PROTOCOL_VERSION, RELEASE, Verdict};
 use crate::{Config, Core, CoreOptions};
 
 /// Lets a member greet whose program names these versions. Returns the verdict.
 fn greet(core: &mut Core, id: NodeId, versions: &str) -> Verdict {
     let hello = Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: id,
         to: 1,
         addr: format!("h:{id}"),

@@ -13,7 +13,7 @@ use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
 use crate::types::log_state::{ClusterRecord, Identity, LogState, SnapshotMeta};
 use crate::types::request::{Request, Token};
-use crate::types::wire::{Forward, Hello, PROTOCOL_VERSION, Verdict, Welcome};
+use crate::types::wire::{Forward, Hello, PROTOCOL_VERSION, RELEASE, Verdict, Welcome};
 
 pub fn founders() -> BTreeMap<NodeId, String> {
     founders_of(3)
@@ -234,6 +234,7 @@ pub fn let_in(core: &mut Core, start: u64) {
 pub fn leader_hello(start: u64) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: 2,
         to: 1,
         directory: Uid(2).to_bytes(),

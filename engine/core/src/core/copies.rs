@@ -11,6 +11,7 @@ use crate::peers::left_behind::{
     Departure, after_handshake, earlier_peers, has_departed, may_have_departed, recorded_addresses,
 };
 use crate::peers::moves::is_confirmed_by_member;
+use crate::peers::old_release::has_old_release;
 use crate::peers::original::{Contest, ReceivedRefusal, Standing};
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
@@ -112,8 +113,8 @@ impl Core {
     /// Decides whether a peer's `Hello` must wait for a probe. Call it before [`Core::receive_hello`] and
     /// [`Core::receive_welcome`], which use the peer's history and address.
     pub fn screen(&mut self, hello: &Hello) -> Screening {
-        // A probe is addressed to no node, and needs no screening.
-        if hello.to != self.local.id || hello.node_id == self.local.id {
+        // A probe is addressed to no node, and nothing is used from an old release, so neither needs screening.
+        if hello.to != self.local.id || hello.node_id == self.local.id || has_old_release(hello) {
             return Screening::Ready;
         }
         if self.peers.own_probe().is_some() {

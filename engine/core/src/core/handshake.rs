@@ -1,16 +1,16 @@
 //! Handshakes (S11, cluster bootstrap): building this node's `Hello`, and acting on what the features find in a peer's.
 
 use super::Core;
-use super::status::RELEASE;
 use crate::compatibility::AnnouncedFormats;
 use crate::peers::bootstrap::is_fresh;
 use crate::peers::handshake::{Finding, REJOIN, check_store, is_somebody_elsewhere, was_removed};
+use crate::peers::old_release::has_old_release;
 use crate::peers::rivals::place_of;
 use crate::peers::table::AnnouncedQuota;
 use crate::repair::request::check_repairs;
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Error, ErrorCode};
-use crate::types::wire::{Hello, PROTOCOL_VERSION, Verdict, Welcome};
+use crate::types::wire::{Hello, PROTOCOL_VERSION, RELEASE, Verdict, Welcome};
 
 impl Core {
     /// The `Hello` that this node sends to the given peer.
@@ -110,6 +110,12 @@ impl Core {
     /// Responds to the `Hello` of a peer that dialled this node. The response says whether the peer may send
     /// messages.
     pub fn receive_hello(&mut self, hello: &Hello) -> Welcome {
+        // A probe has no release, and is addressed to no node.
+        if hello.to == self.local.id && has_old_release(hello) {
+            let reason = self.peers.refuse_old_release(&self.local, &mut self.out, hello);
+            let own = Some(self.hello(hello.node_id));
+            return Welcome { verdict: Verdict::Version as i32, reason, hello: own, ..Welcome::default() };
+        }
         if let Some(refusal) = self.refusal_of_copy(hello) {
             return refusal;
         }
@@ -146,6 +152,10 @@ impl Core {
     /// Handles the response to this node's `Hello`. Returns whether this node may start sending.
     pub fn receive_welcome(&mut self, peer: NodeId, welcome: &Welcome) -> bool {
         if let Some(hello) = &welcome.hello {
+            if hello.node_id == peer && has_old_release(hello) {
+                self.peers.refuse_old_release(&self.local, &mut self.out, hello);
+                return false;
+            }
             if self.refusal_of_copy(hello).is_some() || is_somebody_elsewhere(&self.local, peer, hello) {
                 return false;
             }

@@ -18,9 +18,7 @@ use crate::peers::table::other_code;
 use crate::prepare::quota::{enforced_quota, quota};
 use crate::types::cluster::NodeId;
 use crate::types::status::{PeerStatus, QuotaStatus, Resource, Role, ShareStatus, Status};
-
-/// The version of this library.
-pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+use crate::types::wire::RELEASE;
 
 /// The indexes that the node has reached. `snapshot <= core_applied` and
 /// `applied <= core_applied <= commit <= last`, except while a received snapshot is being installed.
@@ -110,7 +108,7 @@ impl Core {
                     last_seen: info.map(|s| self.local.now.saturating_sub(s.at) as f64 / 1e6),
                     refused,
                     connection_error,
-                    release: info.map(|info| info.release.clone()).filter(|release| !release.is_empty()),
+                    release: info.map(|info| info.release.clone()),
                 };
                 (m.id, status)
             })
@@ -153,6 +151,7 @@ impl Core {
                 .or_else(|| self.repairs.error(&self.local, &self.consensus, &self.peers, &self.pipeline))
                 .or_else(|| self.snapshots.catch_up.error(self.local.core_applied))
                 .or_else(|| self.disk.transfer_error(&self.consensus))
+                .or_else(|| self.peers.old_release_notice(&self.local, &self.consensus))
                 .or_else(|| self.peers.rivals(&self.local, &self.consensus))
                 .or_else(|| founders_without_version(&self.local, &self.peers))
                 .or_else(|| self.peers_notice())

@@ -12,7 +12,7 @@ use crate::types::cluster::{ClusterState, Uid};
 use crate::types::error::{Committed, Error, ErrorCode};
 use crate::types::log_state::Identity;
 use crate::types::request::{Request, Ticket, Timeout};
-use crate::types::wire::{Hello, PROTOCOL_VERSION};
+use crate::types::wire::{Hello, PROTOCOL_VERSION, RELEASE};
 use crate::{Core, CoreOptions, new_log};
 
 const JOIN: u64 = 1;
@@ -115,6 +115,7 @@ fn lasts(timeout: Timeout, led: u64) -> u64 {
     let mut core = joining_within(timeout);
     let leader = Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: 1,
         to: 4,
         directory: Uid(1).to_bytes(),

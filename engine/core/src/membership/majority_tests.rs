@@ -7,7 +7,7 @@ use crate::test_cores::{leader, lone_leader, message, sent};
 use crate::types::cluster::{NodeId, Uid};
 use crate::types::error::{Committed, ErrorCode};
 use crate::types::request::{MemberChange, Request};
-use crate::types::wire::{Hello, PROTOCOL_VERSION};
+use crate::types::wire::{Hello, PROTOCOL_VERSION, RELEASE};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
@@ -24,6 +24,7 @@ fn moved(id: NodeId, addr: &str) -> MemberChange {
 fn connect(core: &mut Core, id: NodeId, addr: &str) {
     let hello = Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: id,
         addr: addr.into(),
         directory: Uid(u128::from(id)).to_bytes(),

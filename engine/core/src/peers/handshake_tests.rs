@@ -13,7 +13,7 @@ use crate::types::error::ErrorCode;
 use crate::types::log_state::Identity;
 use crate::types::request::{Request, Ticket, Timeout};
 use crate::types::status::{Event, Role};
-use crate::types::wire::{DigestReport, Forward, Hello, PROTOCOL_VERSION, Verdict, Welcome};
+use crate::types::wire::{DigestReport, Forward, Hello, PROTOCOL_VERSION, RELEASE, Verdict, Welcome};
 use crate::{Context, Core, CoreOptions, EntryKind, Origin, founding_digest, new_log};
 
 const INCARNATION: Uid = Uid(77);
@@ -48,6 +48,7 @@ fn joined(known_digest: u64) -> Core {
 fn late_founder(digest: u64) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: 3,
         to: 4,
         addr: "h:3".into(),
@@ -209,6 +210,7 @@ fn s11_a_lone_founder_that_lost_its_directory_stops_when_its_old_cluster_greets_
         let mut core = lone_founder(own, others);
         let hello = Hello {
             version: PROTOCOL_VERSION,
+            release: RELEASE.into(),
             node_id: 2,
             to: 1,
             addr: "h:2".into(),

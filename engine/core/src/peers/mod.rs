@@ -13,6 +13,7 @@ pub(super) mod moves;
 #[cfg(test)]
 mod moves_tests;
 pub(super) mod newcomers;
+pub(super) mod old_release;
 pub(super) mod older_copies;
 pub(super) mod original;
 mod reports;

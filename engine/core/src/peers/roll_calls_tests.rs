@@ -7,7 +7,7 @@ use crate::test_cores::{command, founders, leader, log, message, options, sent};
 use crate::types::cluster::ClusterState;
 use crate::types::log_state::LogWrite;
 use crate::types::status::Event;
-use crate::types::wire::{PROTOCOL_VERSION, Welcome};
+use crate::types::wire::{PROTOCOL_VERSION, RELEASE, Welcome};
 
 /// Node 1 leads this many members in term 3, and has committed index 10. Its directory knows this
 /// start, 7, and the one before.
@@ -25,6 +25,7 @@ fn call(id: NodeId, start: u64, acknowledged: u64, (term, index): (u64, u64)) ->
 fn greeting(id: NodeId, start: u64, called: Vec<Present>) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
+        release: RELEASE.into(),
         node_id: id,
         to: 1,
         directory: Uid(u128::from(id)).to_bytes(),

@@ -8,6 +8,7 @@ use prost::Message as _;
 use super::copies::Copies;
 use super::left_behind::{Departure, not_dialled};
 use super::newcomers::{is_growing, newcomers, waits_to_be_added};
+use super::old_release::OldPeer;
 use super::reports::Reports;
 use crate::actions::Actions;
 use crate::clock::Micros;
@@ -108,7 +109,7 @@ pub(crate) struct PeerInfo {
     pub awaits_admission: bool,
     /// Whether the peer has announced that it sends reports (S41, graceful stop).
     pub sends_reports: bool,
-    /// The version of the peer's library; empty if not announced.
+    /// The version of the peer's library.
     pub release: String,
     /// The language runtime of the peer's state machine; empty if not announced.
     pub language: String,
@@ -145,6 +146,7 @@ pub(crate) struct PeerTable {
     /// The reasons reported for each rejected peer, and the time of the first. Each is reported once,
     /// although handshakes are retried and run in both directions.
     pub(super) refused: BTreeMap<NodeId, (Micros, Vec<String>)>,
+    pub(super) old_peer: Option<OldPeer>,
     /// The addresses that members announced for themselves. A node that lags or is waiting to join learns
     /// them before its log does. They are also the only addresses left to dial once all the members that it
     /// started with are gone (seed 140873112).
@@ -335,6 +337,7 @@ impl PeerTable {
 
     pub(crate) fn remember_peer(&mut self, local: &Local, consensus: &Consensus, out: &mut Actions, hello: &Hello) {
         self.make_room_for_unknown(local, out, hello.node_id);
+        self.old_peer.take_if(|peer| peer.id == hello.node_id);
         let before = self.infos.get(&hello.node_id);
         let newer = before
             .filter(|info| info.switch_revision.0 == hello.start && info.switch_revision.1 > hello.switch_revision);

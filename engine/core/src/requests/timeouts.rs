@@ -27,7 +27,8 @@ fn still_served(local: &Local, consensus: &Consensus, peers: &PeerTable, pending
 
 fn why_no_leader(local: &Local, consensus: &Consensus, peers: &PeerTable) -> String {
     if let Some(why) = peers
-        .rivals(local, consensus)
+        .old_release_notice(local, consensus)
+        .or_else(|| peers.rivals(local, consensus))
         .or_else(|| peers.move_notice(local))
         .or_else(|| peers.bootstrap_notice(local, consensus, &BTreeMap::new()))
         .or_else(|| founders_without_version(local, peers))
@@ -148,6 +149,10 @@ impl Requests {
                 && let Some(error) = peers.growth_error(local)
             {
                 error
+            } else if matches!(pending.operation, Operation::BecomeMember { .. })
+                && let Some(why) = peers.old_release_notice(local, consensus)
+            {
+                Error::new(ErrorCode::Timeout, committed, format!("{operation} timed out: {why}"))
             } else if never_sent && leader == 0 && !is_local {
                 let why = why_no_leader(local, consensus, peers);
                 Error::not_done(ErrorCode::NoLeader, format!("no leader was found in time for {operation}; {why}"))

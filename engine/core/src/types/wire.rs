@@ -20,6 +20,9 @@ use crate::types::verification::{RepairNotice, TransferPurpose};
 /// The version of the protocol. It is raised only when an older node could no longer follow.
 pub const PROTOCOL_VERSION: u32 = 1;
 
+/// The version of this library.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
 /// The handshake message: the first on a stream, and also part of the response. It identifies the sender and
 /// its directory (S11, cluster bootstrap).
 #[derive(Clone, PartialEq, prost::Message)]
@@ -110,7 +113,7 @@ pub struct Hello {
     /// Whether the sender can take part in a repair (S26, repair).
     #[prost(bool, tag = "23")]
     pub repairs: bool,
-    /// The version of the library that the sender runs. Only for display.
+    /// The version of the library that the sender runs. A peer with none, or with one before 0.9.0, is rejected.
     #[prost(string, tag = "36")]
     pub release: String,
     /// Whether the sender's forwards carry deadlines and may be held, in any library format (S39, admission).

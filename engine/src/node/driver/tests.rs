@@ -19,7 +19,7 @@ use crate::node::open;
 use crate::request::{Reply, Request, Timeout};
 use crate::status::Event;
 use crate::transport::{Encoded, Outgoing, decode_message};
-use crate::wire::{Forward, Frame, Hello, ItemBody, PROTOCOL_VERSION};
+use crate::wire::{Forward, Frame, Hello, ItemBody, PROTOCOL_VERSION, RELEASE};
 
 /// A sink that keeps the tokens of completions and ignores everything else.
 #[derive(Default)]
@@ -150,7 +150,15 @@ fn a_peer_is_connected_when_both_of_its_lanes_are() {
         let dir = tempfile::tempdir().unwrap();
         let (mut driver, _receiver) = driver(leads(), &dir).await;
         let (directory, incarnation) = (Uid(2).to_bytes(), Uid(9).to_bytes());
-        let hello = Hello { version: PROTOCOL_VERSION, node_id: 2, to: 1, directory, incarnation, ..Hello::default() };
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            release: RELEASE.into(),
+            node_id: 2,
+            to: 1,
+            directory,
+            incarnation,
+            ..Hello::default()
+        };
         driver.core.receive_hello(&hello);
         let up = |lane| Incoming::Connected { peer: 2, lane };
         let down = |lane| Incoming::Disconnected { peer: 2, lane, reason: String::new() };
