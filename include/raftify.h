@@ -1309,9 +1309,9 @@ struct raftify_config *raftify_config_new(void);
  *
  * "admin_prefix": bytes in hexadecimal. Over TLS, the node rejects a client's command, query or watch that
  * starts with them with RAFTIFY_ERR_PERMISSION_DENIED, unless its certificate has the role admin or node. Without
- * TLS, every client may make such calls. Only the node that a client connects to checks this, and releases before
- * 0.9.0 do not. To make those reject the commands, start this prefix with "reserved_prefix": if "prepare" is
- * "always", such commands are open to admins, and otherwise they stay reserved. Use the same value on all members.
+ * TLS, every client may make such calls. Only the node that a client connects to checks this. This prefix may
+ * start with "reserved_prefix": if "prepare" is "always", such commands are open to admins, and otherwise they stay
+ * reserved. Use the same value on all members.
  *
  * "prepare": "never", "quota" or "always". With "always", the leader delivers every command as
  * RAFTIFY_EVENT_PREPARE before it logs it. With "quota" it does so only while the state has reached its
@@ -2591,7 +2591,7 @@ raftify_status raftify_client_query(struct raftify_client *client,
 /**
  * Runs a query on the current state of one member, which does not contact the others. It works without a
  * majority, but the result may be out of date, even compared with an earlier result or with this client's
- * own writes. A node of release 0.3.0 or earlier answers only while it has a leader.
+ * own writes.
  *
  * data, len: as for raftify_query.
  * token, timeout_ms, error: as for raftify_client_propose.

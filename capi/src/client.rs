@@ -350,7 +350,7 @@ pub unsafe extern "C" fn raftify_client_query(
 
 /// Runs a query on the current state of one member, which does not contact the others. It works without a
 /// majority, but the result may be out of date, even compared with an earlier result or with this client's
-/// own writes. A node of release 0.3.0 or earlier answers only while it has a leader.
+/// own writes.
 ///
 /// data, len: as for raftify_query.
 /// token, timeout_ms, error: as for raftify_client_propose.

@@ -247,9 +247,9 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///
 /// "admin_prefix": bytes in hexadecimal. Over TLS, the node rejects a client's command, query or watch that
 /// starts with them with RAFTIFY_ERR_PERMISSION_DENIED, unless its certificate has the role admin or node. Without
-/// TLS, every client may make such calls. Only the node that a client connects to checks this, and releases before
-/// 0.9.0 do not. To make those reject the commands, start this prefix with "reserved_prefix": if "prepare" is
-/// "always", such commands are open to admins, and otherwise they stay reserved. Use the same value on all members.
+/// TLS, every client may make such calls. Only the node that a client connects to checks this. This prefix may
+/// start with "reserved_prefix": if "prepare" is "always", such commands are open to admins, and otherwise they stay
+/// reserved. Use the same value on all members.
 ///
 /// "prepare": "never", "quota" or "always". With "always", the leader delivers every command as
 /// RAFTIFY_EVENT_PREPARE before it logs it. With "quota" it does so only while the state has reached its

@@ -388,16 +388,3 @@ fn s17_a_rejection_that_recurs_after_a_restart_is_an_ordinary_outcome() {
     assert_eq!(world.alive(), members[1..]);
     assert_eq!(error_of(&mut world, members[1]).code, ErrorCode::ApplyFailed);
 }
-
-#[test]
-fn s17_beside_an_older_release_the_majority_decides() {
-    let mut profile = Profile::quiet(3);
-    profile.older_reports = vec![3];
-    let (mut world, _) = cluster(7, profile);
-    close_connections(&mut world, &[1, 2]);
-    world.hosts.get_mut(&3).unwrap().store.may_diverge = true;
-
-    assert_eq!(error_of(&mut world, 1).code, ErrorCode::ApplyFailed);
-    world.run_for(5 * SECOND);
-    assert_eq!(world.alive(), [1, 2]);
-}

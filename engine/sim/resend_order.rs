@@ -31,7 +31,7 @@ struct Connection {
     unread: VecDeque<InSession>,
     /// The sequence number of each call that the node has read.
     calls: BTreeMap<Token, u64>,
-    /// When the node ends each call. Clients up to 0.6.0 limit their attempts that way.
+    /// When the node ends each call. A client in another language may limit its attempts that way.
     attempt_timeout: Option<u64>,
 }
 

@@ -142,8 +142,7 @@ fn s42_a_leader_that_is_stuck_in_one_command_hands_over() {
 #[test]
 fn s42_a_leader_whose_entries_are_dropped_steps_down() {
     for seed in 0..12 {
-        let older_reports = if seed % 3 == 0 { vec![3] } else { vec![] };
-        let mut world = started(seed, Profile { older_reports, ..profile(3 + seed % 2 * 2) });
+        let mut world = started(seed, profile(3 + seed % 2 * 2));
         block_entries(&mut world);
         write_for(&mut world, 8 * SECOND);
         assert_eq!(reasons(&world), [Reason::NoProgress(Direction::EntriesToVoters)]);
@@ -193,26 +192,14 @@ fn s42_a_leader_that_stepped_down_campaigns_if_no_other_can_win() {
 
 #[test]
 fn s42_a_large_command_on_a_slow_link_is_progress() {
-    for (senders, older_reports) in [(vec![1], vec![]), (vec![1], vec![3]), (vec![1], vec![2, 3]), (vec![2, 3], vec![])]
-    {
-        let mut world = started(1, Profile { older_reports, ..profile(3) });
+    for senders in [vec![1], vec![2, 3]] {
+        let mut world = started(1, profile(3));
         for node in senders {
             world.perform(Act::Narrow { node, rate: 20, room: 1 << 30, long: NEVER });
             propose_large(&mut world, node, 300_000);
         }
         assert_nothing_moves(&mut world);
     }
-}
-
-#[test]
-fn s42_an_older_member_is_not_taken_for_a_fast_one() {
-    let mut world = started(1, Profile { older_reports: vec![2, 3], ..profile(3) });
-    world.perform(slow_disk(1));
-    assert_nothing_moves(&mut world);
-
-    world.profile.older_reports = vec![3];
-    write_for(&mut world, 2 * SECOND);
-    assert_eq!(world.leader(), Some(2));
 }
 
 #[test]
@@ -229,18 +216,16 @@ fn s42_only_a_leader_that_cannot_serve_hands_over_to_a_voter_with_less_reach() {
 
 #[test]
 fn s42_a_preferred_voter_takes_over_once_it_reaches_all_members() {
-    for older_reports in [vec![], vec![1]] {
-        let mut world = started(1, Profile { priorities: vec![9], older_reports, ..profile(3) });
-        world.crash(1, false, NEVER);
-        let leader = world.settle_among(&[2, 3]);
-        world.network.cut.insert((1, 5 - leader));
-        world.start(1);
-        world.run_for(MINUTE);
-        assert_eq!(reasons(&world), []);
+    let mut world = started(1, Profile { priorities: vec![9], ..profile(3) });
+    world.crash(1, false, NEVER);
+    let leader = world.settle_among(&[2, 3]);
+    world.network.cut.insert((1, 5 - leader));
+    world.start(1);
+    world.run_for(MINUTE);
+    assert_eq!(reasons(&world), []);
 
-        world.network.cut.clear();
-        assert!(world.run_until_so(10 * SECOND, |w| w.leader() == Some(1)));
-    }
+    world.network.cut.clear();
+    assert!(world.run_until_so(10 * SECOND, |w| w.leader() == Some(1)));
 }
 
 /// Makes whichever node leads slow, and returns the number of handovers.

@@ -18,7 +18,7 @@ pub(crate) struct AnnouncedFormats {
 }
 
 impl AnnouncedFormats {
-    /// Either number is 0 if it was not set, or comes from a release that does not announce it.
+    /// Either number is 0 if it was not set.
     pub fn new(supported: u32, requested: u32) -> Self {
         let supported = supported.max(1);
         Self { supported, requested: if requested == 0 { supported } else { requested.min(supported) } }

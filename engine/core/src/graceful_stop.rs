@@ -255,7 +255,7 @@ fn is_released(local: &Local, consensus: &Consensus, peers: &PeerTable) -> bool 
         // If the cluster continues, the successor releases this node.
         return !majority_stays(local, consensus, peers, false) && !has_uncommitted_commands(local, consensus);
     }
-    // A leader without reports runs an older release, and never releases a member.
+    // The wait for the leader's first report has its own limit.
     let leader = consensus.leader_id();
     leader != 0 && peers.report(leader).is_none_or(|report| report.released_start == local.start)
 }
@@ -269,7 +269,6 @@ mod tests {
     use crate::types::cluster::ClusterState;
     use crate::types::error::{ErrorCode, Result};
     use crate::types::request::Request;
-    use crate::types::wire::Hello;
     use crate::{Core, CoreOptions};
 
     const TIMEOUT: Micros = 20_000_000;
@@ -343,15 +342,13 @@ mod tests {
     }
 
     #[test]
-    fn s41_a_follower_waits_for_the_first_report_unless_its_leader_sends_none() {
-        for sends_reports in [false, true] {
-            let mut core = follower();
-            welcome(&mut core, Hello { sends_reports, ..leader_hello(20) });
-            core.connected(2, true);
+    fn s41_a_follower_waits_for_the_first_report_of_its_leader() {
+        let mut core = follower();
+        welcome(&mut core, leader_hello(20));
+        core.connected(2, true);
 
-            core.prepare_stop(1, None);
-            core.poll();
-            assert_eq!(core.shutdown.graceful_stop().unwrap().is_sealed(), !sends_reports);
-        }
+        core.prepare_stop(1, None);
+        core.poll();
+        assert!(!core.shutdown.graceful_stop().unwrap().is_sealed());
     }
 }

@@ -9,9 +9,8 @@
 //!                                                           └─ no ──► the node stops
 //! ```
 //!
-//! The first check keeps the cluster available, and the second keeps the data safe. Releases that
-//! predate formats would ignore the format in a snapshot, and those before 0.1.0 would skip the entry
-//! too, so the handshake rejects them once it is active.
+//! The first check keeps the cluster available, and the second keeps the data safe. The handshake also
+//! rejects a node that lacks the active format.
 //!
 //! A node may request an older format than it supports. A cluster whose state machine gains nothing
 //! from the newest format then keeps its ability to roll back.

@@ -43,7 +43,7 @@ pub(crate) struct Program {
     /// Why the node is held back although it may support the version (S25, state digests; S48, canary).
     invalid_state: Option<String>,
     /// Whether another node has announced versions. If so, a node whose application declares none announces
-    /// the first version. Otherwise its handshake would look like that of an older release.
+    /// the first version. Otherwise its peers would reject it.
     heard: bool,
     /// The index and number of each version that appears in the log but is not active yet.
     ahead: Vec<(u64, u32)>,
@@ -276,7 +276,7 @@ impl Program {
             "node {} replicates and votes, but cannot serve requests: {why}; until then, use another member",
             local.id
         );
-        // After `NotLeader`, the clients of every release try another member.
+        // After `NotLeader`, a client tries another member.
         let code = if self.lacks_version() { ErrorCode::FormatTooNew } else { ErrorCode::NotLeader };
         Some(Error::not_done(code, text))
     }
@@ -309,8 +309,7 @@ impl Program {
     }
 
     /// Records the version in an entry that raft has just appended. From now on, this node ignores peers that
-    /// announce no versions (S22, versions): an older release would skip the entry and continue in the
-    /// previous version.
+    /// announce no versions (S22, versions), so that it knows which ones each member supports.
     pub(crate) fn note_named_version(&mut self, local: &Local, peers: &PeerTable, out: &mut Actions, entry: &Entry) {
         if let Some(MachineVersion { number, .. }) = version_named_by(entry) {
             let applied = local.core_applied;
@@ -345,8 +344,8 @@ impl Program {
         }
     }
 
-    /// Rejects a peer that announces no versions while the log contains one. It may run a release that would
-    /// ignore the versions in the log and in snapshots.
+    /// Rejects a peer that announces no versions while the log contains one. The response tells the peer that versions
+    /// are in use, so its next handshake announces them.
     pub(crate) fn check_versions(&self, local: &Local, hello: &Hello) -> Option<String> {
         let number = self.named_version(local).filter(|_| hello.versions.is_empty())?;
         let peer = hello.node_id;

@@ -328,7 +328,7 @@ fn s22_a_node_that_tells_no_versions_is_let_in_only_where_none_came_into_force()
     }
 }
 
-/// Its first greeting is that of an older release. The answer says that versions are in use.
+/// Its first greeting has no versions. The answer says that versions are in use.
 #[test]
 fn s22_a_program_that_names_no_versions_tells_the_first_one_once_it_has_heard_of_any() {
     let mut core = leader(3, true);
@@ -339,7 +339,6 @@ fn s22_a_program_that_names_no_versions_tells_the_first_one_once_it_has_heard_of
     assert_eq!(core.hello(3).versions, [MachineVersion::FIRST]);
 }
 
-/// An older release would pass over the entry, and go on in the version before.
 #[test]
 fn s22_a_node_that_tells_no_versions_is_refused_as_soon_as_the_log_names_one() {
     let mut core = lone_leader();

@@ -54,7 +54,7 @@ pub(crate) struct OwnFacts {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Applied {
     Only(u64),
-    /// Its release sends no reports.
+    /// It has yet to report.
     Unknown,
     NearlyAll,
 }
@@ -210,7 +210,7 @@ impl Ranking {
         }
     }
 
-    pub fn leader_changed(&mut self, consensus: &Consensus, peers: &PeerTable) {
+    pub fn leader_changed(&mut self, consensus: &Consensus) {
         self.has_stepped_down &= !consensus.is_leader();
         self.voters.clear();
         self.traffic.leader_changed();
@@ -218,10 +218,7 @@ impl Ranking {
         if consensus.leader_id() != 0 {
             self.no_campaign_until = 0;
         }
-        // If a voter without reports soon hands leadership back, that is the only sign that it cannot serve.
-        if peers.report(consensus.leader_id()).is_some() {
-            self.attempts.remove(&consensus.leader_id());
-        }
+        self.attempts.remove(&consensus.leader_id());
     }
 
     fn is_behind(&self, applied_index: u64) -> bool {
@@ -347,8 +344,8 @@ impl Ranking {
     fn blocked_direction(&self, local: &Local, consensus: &Consensus, peers: &PeerTable) -> Option<Direction> {
         let cooperates = |id| id != local.id && is_cooperating(local, peers, id);
         let could_lead = |voter| consensus.is_majority(|id| cooperates(id) && are_linked(peers, voter, id));
-        // An older member does not report whether a large entry is arriving.
-        let reports_traffic = |id| peers.report(id).is_some_and(|report| report.traffic.is_some());
+        // Only a member's report shows whether a large entry is arriving.
+        let has_reported = |id| peers.report(id).is_some();
 
         [Direction::EntriesToVoters, Direction::CommandsToLeader].into_iter().find(|direction| {
             let is_stalled = |id| self.traffic.stalled_for(id, *direction) >= local.stall_timeout();
@@ -361,7 +358,7 @@ impl Ranking {
                     self.traffic.commits.duration >= local.stall_timeout() && !consensus.is_majority(advances)
                 }
             };
-            other_voters(local).any(|id| is_stalled(id) && reports_traffic(id))
+            other_voters(local).any(|id| is_stalled(id) && has_reported(id))
                 && blocks_majority()
                 && other_voters(local).any(|id| cooperates(id) && could_lead(id))
         })

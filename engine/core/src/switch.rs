@@ -9,7 +9,6 @@
 //! The cluster state says which of these entries exist, so any leader can take the next step.
 //!
 //! A member that has not passed its checks announces neither the version nor the library format that the switch needs.
-//! That also stops a leader whose release knows nothing of the checks.
 
 use prost::Message as _;
 

@@ -63,10 +63,9 @@ impl World {
             );
         };
 
-        // No fault excuses these. An older member does not pass the backoff on.
+        // No fault excuses these.
         let doublings = u64::from((self.now / self.election_timeout()).ilog2());
-        let optional = doublings + self.profile.older_reports.len() as u64;
-        check("handovers for speed or priority", count(Reason::is_optional), optional);
+        check("handovers for speed or priority", count(Reason::is_optional), doublings);
 
         let explained: u64 = self.steps.iter().map(|step| self.changes_explained_by(&step.act)).sum();
         check(

@@ -267,12 +267,7 @@ impl World {
 
     /// Sends a member's report, which can be lost or repeated much later. It delays no other message and has its own
     /// random stream, so the kept scripts do not depend on how often members report (S20, separate random streams).
-    fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, mut body: PeerMessage) {
-        if let PeerMessage::MemberReport(report) = &mut body
-            && self.profile.older_reports.contains(&from)
-        {
-            (report.delay, report.traffic, report.backoff, report.doubts) = (None, None, None, None);
-        }
+    fn send_report(&mut self, from: u64, to: Place, stream: u64, last_arrival: u64, body: PeerMessage) {
         let rng = self.draws.reports(from, to.0);
         let is_lost = rng.chance(self.profile.loss);
         let repeats = rng.chance(self.profile.duplicates.max(self.profile.late));
@@ -451,7 +446,6 @@ impl World {
         if cut || !life.accepted.contains(&(from.0, stream)) {
             return self.after(delay, Event::SnapshotSent { at: from, peer: to.0, send, delivered: false });
         }
-        // A release that predates formats would ignore the format in the snapshot's header.
         assert!(
             meta.cluster.format().number <= host.format,
             "VIOLATION: node {} is sent a snapshot in a library format that it does not support (S24)",

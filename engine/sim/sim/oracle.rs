@@ -87,7 +87,7 @@ pub struct Oracle {
     /// (command, position, hash) of the states that answers without an entry came from.
     seen_states: Vec<(u64, u64, u64)>,
     leaders: HashMap<u64, (u64, u64)>,
-    /// The terms whose leader ran a release without the prepare step.
+    /// The terms whose leader ran a state machine without the prepare step.
     pub unprepared_terms: HashSet<u64>,
     votes: HashMap<(u128, u64), u64>,
     /// Everything up to this index was acknowledged, or seen by a read.

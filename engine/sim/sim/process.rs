@@ -94,7 +94,7 @@ impl World {
         if host.format < PREPARE_FORMAT {
             (config.prepare, config.state_quota) = (PrepareMode::Never, 0);
         }
-        // In a run with upgrades, format 1 stands for a release without digests and repairs.
+        // In a run with upgrades, format 1 stands for a state machine without digests and repairs.
         config.repairs = host.format > 1 || self.profile.formats == 0;
         config.digest_version = u32::from(self.profile.digests && config.repairs);
         config.verify_interval = self.verify_interval;

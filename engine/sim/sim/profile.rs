@@ -193,7 +193,7 @@ pub struct Profile {
     #[serde(default)]
     pub digests: bool,
     /// The probability that the peers of a dying process see a reset, and are refused when they redial. With 0, nodes
-    /// also do not redial immediately, like a release without S31 (fast failover).
+    /// also do not redial immediately (S31, fast failover).
     #[serde(default)]
     pub resets: f64,
     /// Whether a needless election is a violation (see [`super::failover`]).
@@ -205,9 +205,6 @@ pub struct Profile {
     /// The priorities of the first nodes. The others have 0.
     #[serde(default)]
     pub priorities: Vec<i64>,
-    /// The nodes whose reports have only the fields of release 0.6.0.
-    #[serde(default)]
-    pub older_reports: Vec<u64>,
     /// Whether some faults last long enough to replace a slow leader (S42, choice of leader).
     #[serde(default)]
     pub degrades: bool,
@@ -289,7 +286,6 @@ impl Profile {
             steady: false,
             planned: false,
             priorities: Vec::new(),
-            older_reports: Vec::new(),
             degrades: false,
             disk_size: None,
             sabotage: None,
@@ -437,7 +433,7 @@ impl Profile {
             profile.draw_restarts(rng);
         }
         if !profile.steady && !profile.planned && rng.chance(0.08) {
-            profile.draw_degradation(rng);
+            profile.enable_degradation();
         } else if !profile.steady && !profile.planned && rng.chance(0.15) {
             profile.command_cost = profile.client_every * pick(rng, &[1, 2, 5]);
         }
@@ -479,13 +475,12 @@ impl Profile {
     }
 
     /// Makes the run long and its faults rare, so that a slow leader stays until it is noticed.
-    fn draw_degradation(&mut self, rng: &mut raftify_core::Rng) {
+    fn enable_degradation(&mut self) {
         (self.degrades, self.turmoil, self.fault_every) = (true, 20 * SECOND, 3 * SECOND);
         (self.client_every, self.shares[1], self.padding) = (50 * MILLI, 0, 3000);
         self.config.election_tick = 30;
         let others: u64 = self.mix.iter().map(|(_, weight)| weight).sum();
         self.mix.push((Kind::Degrade, others + 1));
-        self.older_reports = (1..=self.nodes).filter(|_| rng.chance(0.15)).collect();
     }
 
     pub fn use_small_disks(&mut self, size: u64) {

@@ -197,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Records it if this error says that the node was removed. An older release does not announce that.
+    /// Records it if this error says that the node was removed. A connection without a call stream gets no announcement.
     pub(super) fn note_removal(&self, addr: &str, error: &Error) {
         if error.code == ErrorCode::Removed {
             self.health(addr, |health| health.standing = Standing::Removed);

@@ -313,7 +313,7 @@ mod tests {
             ("lost forward", unanswered, idle, Failing, Working),
             ("lost forward of the only follower", unanswered, Report { is_leader: true, ..idle }, Failing, Working),
             ("the leader answers no follower", unanswered, unanswered, Unclear, Working),
-            ("older release", Report { is_blocked: None, is_forwarding: None, ..idle }, idle, Unclear, Unclear),
+            ("no announcement", Report { is_blocked: None, is_forwarding: None, ..idle }, idle, Unclear, Unclear),
             ("cut off", cut_off, idle, Failing, Failing),
             ("election", cut_off, cut_off, Unclear, Unclear),
             ("old term", idle, Report { term: 2, ..idle }, Failing, Failing),

@@ -77,7 +77,7 @@ async fn keep(cluster: Arc<Cluster>, leader: String) {
     let mut backoff = SHORTCUT_BACKOFF_MIN;
     loop {
         if member_at(&cluster, &leader).await.is_some() {
-            // A node of an older version has no stream of calls.
+            // The node may have had no free slot for a stream of calls.
             let Some(route) = cluster.route_to(leader.clone()) else { return };
             *lock(&cluster.shortcut.route) = Some(route);
             cluster.shortcut.left.notified().await;

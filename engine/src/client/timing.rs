@@ -105,7 +105,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Returns the timing that a node reports. A node of an older release reports none.
+    /// Returns the timing that a node reports.
     pub(super) fn reported_in(members: &MembersWire) -> Option<Self> {
         let election_timeout = Duration::from_millis(members.election_timeout_ms);
         (!election_timeout.is_zero()).then(|| Timing {

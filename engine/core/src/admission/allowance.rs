@@ -122,11 +122,7 @@ impl AdmissionControl {
 impl Allowance<'_> {
     /// Whether nothing but renewals can be admitted.
     pub fn is_used_up(&self) -> bool {
-        !self.is_unlimited() && (self.work_room <= 0.0 || self.majority_room <= 0.0)
-    }
-
-    fn is_unlimited(&self) -> bool {
-        self.control.now < self.control.suspended_until
+        self.work_room <= 0.0 || self.majority_room <= 0.0
     }
 
     pub fn turn(&mut self, caller: Caller) -> Turn {
@@ -173,7 +169,7 @@ impl Allowance<'_> {
             // The queue fails the rest of a rejected group.
             return if decision.is_ok() { Decision::Admit } else { Decision::CallerWaits };
         }
-        if self.is_unlimited() || (caller == Caller::Renewals && self.turn(caller) == Turn::Renewals) {
+        if caller == Caller::Renewals && self.turn(caller) == Turn::Renewals {
             return Decision::Admit;
         }
 

@@ -34,8 +34,7 @@ pub(super) struct Pace {
 impl Pace {
     fn of(report: &MemberReport) -> Pace {
         let duration = report.command_ns as Work / 1e3;
-        // Release 0.7.0 reports only the duration.
-        let run_time = if report.run_ns > 0 { report.run_ns as Work / 1e3 } else { duration };
+        let run_time = report.run_ns as Work / 1e3;
         Pace { index: report.applied_index, duration, run_time: duration.min(MAX_STRETCH * run_time) }
     }
 
@@ -103,7 +102,7 @@ impl Majority {
         self.faster_since = is_faster.then(|| self.faster_since.unwrap_or(now));
     }
 
-    /// Returns `None` for a voter that does not work. One that is paused, replays its log or runs an older release
+    /// Returns `None` for a voter that does not work. One that is paused, replays its log or has yet to report
     /// counts as no slower than the leader.
     fn pace_of(
         &mut self,
@@ -165,7 +164,7 @@ mod tests {
 
     #[test]
     fn s39_the_interruptions_of_a_voter_lower_its_pace_to_half_of_its_capacity_at_most() {
-        for (command_ns, run_ns, per_second) in [(5, 5, 175), (7, 5, 125), (300, 5, 100), (10, 0, 87)] {
+        for (command_ns, run_ns, per_second) in [(5, 5, 175), (7, 5, 125), (300, 5, 100)] {
             let report =
                 MemberReport { command_ns: command_ns * 1_000_000, run_ns: run_ns * 1_000_000, ..Default::default() };
             let count = Schedule::default().index_at(1_000_000, Pace::of(&report).run_time);

@@ -44,8 +44,6 @@ const SLICE_US: Micros = 100_000;
 const MAX_COVERED_LATENCY_US: Micros = 1_000_000;
 /// The time that a command should have left after a long wait, since the costs of those before it vary.
 const MIN_RESERVE: Work = 750_000.0;
-/// For how long all commands are admitted after one that could not wait.
-const SUSPENSION_US: Micros = 2_000_000;
 /// The least share of its capacity with which a state machine makes up for lost time.
 const CATCH_UP_SHARE: f64 = 0.125;
 
@@ -98,7 +96,6 @@ pub(crate) struct AdmissionControl {
     last_round_time: Micros,
     /// Whether the last round belonged to a transaction (S36, transactions).
     follows_transaction: bool,
-    suspended_until: Micros,
     /// Until when the commands that depend on each member do not wait.
     exempt_until: BTreeMap<NodeId, Micros>,
 }
@@ -158,11 +155,6 @@ impl AdmissionControl {
             (index, caller)
         });
         self.backlog.logged(now, commands);
-    }
-
-    /// Admits all commands for a while. Otherwise a member whose commands cannot wait would take all the room.
-    pub fn suspend(&mut self) {
-        self.suspended_until = self.now.saturating_add(SUSPENSION_US);
     }
 
     /// Admits all commands that depend on a member for a while.

@@ -220,7 +220,7 @@ pub(crate) fn explain(local: &Local, peers: &PeerTable, obstacle: Option<String>
     let progress = match obstacle {
         Some(obstacle) => format!("This is paused: {obstacle}"),
         None if !may_still_connect && donors(local, peers).is_empty() => {
-            "No connected member can send one: it must agree with the majority, and run a raftify release after 0.6.0. \
+            "No connected member can send one: it must agree with the majority. \
              Start such a member, or choose the state to keep with `raftify_cli repair ADDR --from NODE`"
                 .into()
         }

@@ -75,10 +75,6 @@ impl Core {
                 Err(error) => Err(error),
             },
             ForwardRoute::Later => Ok(None),
-            ForwardRoute::Bypass => {
-                self.prepare.admission.suspend();
-                self.append_forwarded(from, forward)
-            }
             ForwardRoute::Log => self.append_forwarded(from, forward),
         };
         match outcome {

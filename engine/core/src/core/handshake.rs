@@ -23,7 +23,7 @@ impl Core {
             addr: self.local.addr.clone(),
             directory: self.local.identity.directory.to_bytes(),
             // A barred initial member (see `rivals`) waits to join like any other node. It sends no digest,
-            // so that members on an earlier release record it too.
+            // so that the members record it.
             digest: if self.peers.is_barred_by_kin(&self.local, &self.consensus) { 0 } else { self.local.digest() },
             incarnation: self.local.identity.incarnation.map(Uid::to_bytes).unwrap_or_default(),
             fresh: is_fresh(&self.local, &self.consensus),

@@ -71,7 +71,7 @@ impl Core {
             self.local.has_had_leader |= self.consensus.leader_id() != 0;
             self.requests.leader_changed(&self.local, &self.consensus, lost);
             self.transfers.settle(&self.local, &mut self.consensus, &self.peers, &mut self.requests);
-            self.transfers.ranking.leader_changed(&self.consensus, &self.peers);
+            self.transfers.ranking.leader_changed(&self.consensus);
             self.are_reports_due = true;
             self.reads.restart(&self.requests);
             if lost.1 != leader.1 || leader.1 != 0 {

@@ -12,7 +12,7 @@ use crate::peers::table::PeerTable;
 use crate::types::cluster::NodeId;
 use crate::types::disk::{DiskReport, DiskRoom, Reserve, Room};
 
-/// A member that has sent no report for this long counts as having room. It may have returned to an older release.
+/// A member that has sent no report for this long counts as having room.
 const REPORT_LIFETIME_US: Micros = 10_000_000;
 
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl Members {
             (own.soon.for_growth == 0 && room.for_growth > reserve.worth_freeing())
                 || (own.soon.for_freeing == 0 && room.for_freeing > reserve.worth_freeing())
         };
-        // A member that has not reported yet may be just as short, unless its release sends no reports.
+        // A member that has not reported yet may be just as short, unless it has stored the whole log.
         let is_known =
             |id: &NodeId| self.reports.contains_key(id) || consensus.match_index(*id) == consensus.last_index();
         let is_fit = |id: &NodeId| soon.get(id).is_some_and(is_better) && is_known(id);

@@ -354,14 +354,12 @@ impl Divergence {
     ) -> Option<Judgement> {
         let term = consensus.term();
         let ours = answer.term == term && from == consensus.leader_id() && !consensus.is_leader();
-        // Trust a response from a release that does not identify the state.
         let state = self.state;
-        if !ours || ![0, state].contains(&answer.state) {
+        if !ours || answer.state != state {
             return None;
         }
         self.upto = self.upto.max(answer.upto.min(pipeline.result_digest.applied()));
-        // A leader on an older release compares no listed outcomes, so it is sent no more of them.
-        self.listed_upto = self.listed_upto.max(answer.listed_upto.unwrap_or(u64::MAX));
+        self.listed_upto = self.listed_upto.max(answer.listed_upto.unwrap_or(0));
         self.leader_gap_after = answer.gap_after;
         let unlisted = self.unlisted(&pipeline.result_digest);
         let compared_upto = unlisted.map_or(self.upto, |(after, _)| after.min(self.upto));

@@ -32,7 +32,8 @@ fn s17_a_follower_stops_at_the_word_of_its_leader_in_this_term_alone() {
         let mut core = chosen();
         sent(&mut core);
         follow(&mut core, 9);
-        core.receive_digest_answer(from, &DigestAnswer { term, diverged_at: 5, ..DigestAnswer::default() });
+        let state = core.divergence.state;
+        core.receive_digest_answer(from, &DigestAnswer { term, state, diverged_at: 5, ..DigestAnswer::default() });
         let stop = core.poll().stop;
         assert_eq!(stop.is_some(), stops, "{story}");
         assert!(stop.into_iter().all(|end| end.unwrap_err().code == ErrorCode::StateDiverged));

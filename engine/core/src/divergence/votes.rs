@@ -26,8 +26,6 @@ pub(super) enum Vote {
     /// It cannot apply the command, or does not know its outcome.
     Abstains,
     Unreachable,
-    /// Its release does not answer.
-    OlderRelease,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +76,7 @@ pub(super) fn decide(
 
     let majority_may_reject = is_majority_with(&[Vote::Rejected, Vote::Pending]);
     let is_contradicted = has(Vote::Applied) || (has(Vote::AppliedInNewProcess) && !majority_may_reject);
-    // An older member would keep its own rejection, and could outvote the nodes that are left.
-    if is_refutable && is_contradicted && !has(Vote::OlderRelease) {
+    if is_refutable && is_contradicted {
         return Some(Verdict::Refuted);
     }
     if has(Vote::Pending) {
@@ -89,7 +86,7 @@ pub(super) fn decide(
         return Some(Verdict::Undecided);
     }
 
-    if is_majority_with(&[Vote::Rejected, Vote::OlderRelease]) {
+    if is_majority_with(&[Vote::Rejected]) {
         return Some(Verdict::Confirmed);
     }
     (!has(Vote::Unreachable)).then_some(Verdict::Undecided)
@@ -133,7 +130,6 @@ fn vote_of(local: &Local, peers: &PeerTable, digest: &ResultDigest, voter: NodeI
     match report {
         Some(report) if report.rejected.binary_search(&index).is_ok() => Vote::Rejected,
         Some(report) if report.abstains.binary_search(&index).is_ok() => Vote::Abstains,
-        None if !peers.awaits_report(voter) => Vote::OlderRelease,
         _ => Vote::Pending,
     }
 }
@@ -164,9 +160,7 @@ pub(crate) fn answers(local: &Local, digest: &ResultDigest, last_applicable: u64
 #[cfg(test)]
 mod tests {
     use super::Verdict::{Confirmed, Refuted, Undecided};
-    use super::Vote::{
-        Abstains, Applied, AppliedInNewProcess, AppliedOtherwise, OlderRelease, Pending, Rejected, Unreachable,
-    };
+    use super::Vote::{Abstains, Applied, AppliedInNewProcess, AppliedOtherwise, Pending, Rejected, Unreachable};
     use super::*;
 
     fn verdict(votes: &[Vote], is_refutable: bool) -> Option<Verdict> {
@@ -181,7 +175,6 @@ mod tests {
             (&[Rejected, Rejected], Some(Confirmed)),
             (&[Rejected, Unreachable], Some(Confirmed)),
             (&[Rejected, Abstains], Some(Confirmed)),
-            (&[OlderRelease, OlderRelease], Some(Confirmed)),
             (&[Rejected, Pending], None),
             (&[Unreachable, Unreachable], None),
             (&[Rejected, Unreachable, Unreachable, Abstains], None),
@@ -189,7 +182,6 @@ mod tests {
             (&[Pending, Applied], Some(Refuted)),
             (&[Pending, AppliedOtherwise], None),
             (&[Rejected, AppliedOtherwise], Some(Undecided)),
-            (&[OlderRelease, Applied], Some(Undecided)),
             (&[Abstains, Abstains], Some(Undecided)),
         ] {
             assert_eq!(verdict(votes, true), expected, "{votes:?}");
@@ -203,7 +195,6 @@ mod tests {
             (&[Pending, AppliedInNewProcess], None),
             (&[Rejected, Rejected, AppliedInNewProcess, AppliedInNewProcess], Some(Undecided)),
             (&[Rejected, Rejected, Unreachable, AppliedInNewProcess], Some(Undecided)),
-            (&[OlderRelease, AppliedInNewProcess], Some(Undecided)),
             (&[AppliedInNewProcess], Some(Refuted)),
             (&[AppliedInNewProcess, AppliedInNewProcess], Some(Refuted)),
             (&[Unreachable, AppliedInNewProcess], Some(Refuted)),

@@ -483,7 +483,7 @@ fn s23_a_member_of_the_lost_cluster_hears_that_it_was_removed() {
     assert_eq!(other.verdict, Verdict::ClusterMismatch as i32, "{}", other.reason);
     let welcome = recovered.receive_hello(&Hello { to: 4, ..stranger(2, Some(INCARNATION)) });
     assert_eq!(welcome.verdict, Verdict::Removed as i32, "{}", welcome.reason);
-    // The answer counts as one of its own cluster, also for an earlier release.
+    // The answer counts as one of its own cluster.
     let mut lost = joined(1);
     let hello = welcome.hello.map(|hello| Hello { node_id: 2, to: 4, ..hello });
     assert!(!lost.receive_welcome(2, &Welcome { hello, ..welcome }));

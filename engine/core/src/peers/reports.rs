@@ -46,7 +46,7 @@ impl PeerTable {
 
     /// Whether a member's first report since its start, or this node's, has yet to arrive.
     pub(crate) fn awaits_report(&self, id: NodeId) -> bool {
-        self.info(id).is_some_and(|info| info.sends_reports) && self.report(id).is_none()
+        self.info(id).is_some() && self.report(id).is_none()
     }
 
     pub(crate) fn release(&self, id: NodeId) -> Option<&ReleaseReport> {
@@ -104,8 +104,8 @@ impl PeerTable {
         }
     }
 
-    /// Whether a member is connected, and has not gone silent. Followers exchange nothing but reports, so for a release
-    /// without them the connection must do.
+    /// Whether a member is connected, and has not gone silent. Followers exchange nothing but reports, so until the
+    /// first one the connection must do.
     pub(crate) fn reaches(&self, local: &Local, id: NodeId) -> bool {
         let Some(info) = self.info(id).filter(|info| info.connected) else { return false };
         let reported_at = self.report(id).and(self.reports.received_at.get(&id));

@@ -42,7 +42,7 @@ pub(crate) fn place_of(local: &Local, hello: &Hello) -> Option<NodeId> {
         .find(|id| expected_at(local, *id) == Some(&hello.addr))
 }
 
-/// Whether the sender's cluster has this initial member's `cluster_id`. Earlier releases do not send it.
+/// Whether the sender's cluster has this initial member's `cluster_id`. Older directories do not store it.
 /// In that case the cluster was most likely bootstrapped by one of the `peers` alone, which the bootstrap
 /// digest reveals.
 fn is_kin(local: &Local, hello: &Hello) -> bool {

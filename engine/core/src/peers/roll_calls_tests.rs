@@ -63,7 +63,7 @@ fn s21_a_start_is_let_in_once_the_leaders_log_on_its_disk_names_it() {
     assert_eq!(core.receive_hello(&hello).verdict, Verdict::Accepted as i32, "whether it is committed or not");
     core.tick();
     assert_eq!(calls(&core.poll().writes), [], "all that are there were called");
-    // A node of a version that sends no history is accepted as before.
+    // A node whose directory keeps no history is accepted without a call.
     let old = Hello { history: None, ..greeting(3, 30, vec![]) };
     assert_eq!(core.receive_hello(&old).verdict, Verdict::Accepted as i32);
     core.tick();

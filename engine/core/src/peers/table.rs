@@ -105,10 +105,6 @@ pub(crate) struct PeerInfo {
     pub digest_version: u32,
     /// Whether the peer can take part in a repair (S26, repair).
     pub repairs: bool,
-    /// Whether the peer's forwards may wait for admission in any library format (S39, admission).
-    pub awaits_admission: bool,
-    /// Whether the peer has announced that it sends reports (S41, graceful stop).
-    pub sends_reports: bool,
     /// The version of the peer's library.
     pub release: String,
     /// The language runtime of the peer's state machine; empty if not announced.
@@ -358,8 +354,6 @@ impl PeerTable {
             switch_revision: newer.map_or((hello.start, hello.switch_revision), |info| info.switch_revision),
             digest_version: hello.digest_version,
             repairs: hello.repairs,
-            awaits_admission: hello.awaits_admission,
-            sends_reports: hello.sends_reports,
             release: language_name(&hello.release),
             language: language_name(&hello.language),
             quota: AnnouncedQuota {

@@ -530,16 +530,6 @@ fn s39_a_full_queue_rejects_only_the_heavy_caller_of_a_forward() {
 }
 
 #[test]
-fn s39_a_follower_of_an_older_release_does_not_take_all_the_room() {
-    let mut core = leader(3, true);
-    core.receive_forward(2, forward([(0, 1); 500]));
-    core.submit(1, Request::Propose("x".into()), None);
-    let is_taken = |body: &PeerMessage| matches!(body, PeerMessage::ForwardAnswer(answer) if answer.taken);
-    assert!(core.poll().messages.iter().any(|message| is_taken(&message.body)));
-    assert_eq!(core.positions().last, 10 + 501);
-}
-
-#[test]
 fn s39_returned_commands_are_forwarded_again_in_the_order_of_their_calls() {
     let mut core = follower();
     let_in(&mut core, 20);

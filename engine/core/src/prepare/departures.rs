@@ -22,7 +22,7 @@ use crate::requests::pending::Departure;
 use crate::types::cluster::NodeId;
 use crate::types::entry_kind::number_of;
 use crate::types::error::{Error, ErrorCode};
-use crate::types::member_report::{DepartureReport, MemberReport};
+use crate::types::member_report::DepartureReport;
 use crate::types::prepare::PrepareMode;
 use crate::types::wire::Forward;
 
@@ -84,7 +84,7 @@ fn keeps_command(local: &Local, peers: &PeerTable, requests: &Requests, waiter: 
     }
     let member = waiter.origin.node;
     let is_responding = peers.info(member).is_some_and(|info| local.is_recent(info.at));
-    is_responding && peers.report(member).is_some_and(MemberReport::lists_departures)
+    is_responding && peers.report(member).is_some()
 }
 
 /// Returns each copy whose caller has gone, and the earlier copies from the same connection.

@@ -35,8 +35,6 @@ use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
 
 pub(crate) enum ForwardRoute {
     Log,
-    /// It should wait for admission, but its sender runs an older release.
-    Bypass,
     Queue,
     /// The sender must try again.
     Later,
@@ -191,19 +189,13 @@ impl PrepareStep {
             has_member_group: proposals.iter().any(|it| Source::of(it).member_group().is_some()),
         };
 
-        // An older release sends deadlines only if it has the prepare step.
-        let has_step = local.config.prepare != PrepareMode::Never && has_prepare_format(local);
-        let can_wait = has_step || peers.info(from).is_some_and(|info| info.awaits_admission);
         match self.reason_to_hold(local, peers, pipeline, log, new) {
             // The queue may be empty only because the earlier commands of that session were dropped.
             None if has_disconnected_session(peers, from, forward) => ForwardRoute::Queue,
             None => ForwardRoute::Log,
-            // Without the format, the sender may run a release that expects a single answer.
+            // No round can begin until the format is active.
             Some(HoldReason::Verdict) if !has_prepare_format(local) => ForwardRoute::Later,
-            Some(HoldReason::Verdict) => ForwardRoute::Queue,
-            Some(_) if can_wait => ForwardRoute::Queue,
-            Some(HoldReason::Admission) => ForwardRoute::Bypass,
-            Some(HoldReason::Retry | HoldReason::GroupSize) => ForwardRoute::Log,
+            Some(_) => ForwardRoute::Queue,
         }
     }
 

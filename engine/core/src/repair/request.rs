@@ -28,13 +28,13 @@ pub(crate) fn repair_rejected(source: NodeId, why: &str) -> Error {
     Error::not_done(ErrorCode::Membership, format!("cannot repair from node {source}: {why}")).lasting()
 }
 
-/// Rejects a release without repairs once the cluster has had one. If such a member was absent then, it would
-/// install the repaired state without saving its own as a backup.
+/// Rejects a state machine without snapshots once the cluster has had a repair. If such a member was absent then, it
+/// could not save its own state as a backup.
 pub(crate) fn check_repairs(local: &Local, hello: &Hello) -> Option<String> {
     local.cluster.repair.filter(|_| !hello.repairs)?;
     let id = hello.node_id;
-    let why = format!("the cluster's state has been repaired, but node {id} runs a release without repairs");
-    Some(format!("{why}; upgrade node {id}"))
+    let why = format!("the cluster's state has been repaired, but the state machine on node {id} has no snapshots");
+    Some(format!("{why}; run the same application on node {id} as on the other members"))
 }
 
 impl Repairs {
@@ -64,9 +64,8 @@ impl Repairs {
         };
         let unable: Vec<NodeId> = members.into_iter().filter(lacks).collect();
         if !unable.is_empty() {
-            let why =
-                "a raftify release without repairs, or a state machine without snapshots; upgrade or remove it first";
-            return Err(repair_rejected(source, &format!("on {} runs {why}", nodes(&unable))));
+            let why = format!("the state machine on {} has no snapshots; add them, or remove it first", nodes(&unable));
+            return Err(repair_rejected(source, &why));
         }
         if peers.reachable_start(local, consensus, source).is_none() {
             return Err(repair_rejected(source, "the leader is not connected to it; start it, or choose another node"));
@@ -103,7 +102,7 @@ mod tests {
     use crate::types::wire::Verdict;
 
     #[test]
-    fn s26_a_repaired_cluster_rejects_a_release_without_repairs() {
+    fn s26_a_repaired_cluster_rejects_a_state_machine_without_snapshots() {
         let mut core = leader(3, true);
         let verdict = |core: &mut Core, repairs| {
             let hello = Hello { to: 1, repairs, directory: Uid(3).to_bytes(), ..stranger(3, Some(Uid(9))) };

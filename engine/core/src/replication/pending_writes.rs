@@ -264,7 +264,7 @@ mod tests {
     fn furthest(commands: u64, bytes: usize) -> u64 {
         let mut core = lone_leader();
         // The state machine never answers, so the commands would wait.
-        core.prepare.admission.suspend();
+        core.prepare.admission.exempt(1, u64::MAX);
         let (mut stored, mut furthest) = (core.positions().core_applied, 0);
         let command = bytes::Bytes::from(vec![0; bytes]);
         for token in 1..=commands {

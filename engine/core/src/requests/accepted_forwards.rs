@@ -69,7 +69,6 @@ impl AcceptedForwards {
     }
 
     /// Keeps an answer, unless it only says that the prepare step still holds a forward or has returned a request.
-    /// If it got the latter twice, a follower on 0.2.0 could propose that request twice.
     pub fn keep_answer(&mut self, node: NodeId, answer: &ForwardAnswer, now: Micros) {
         let is_kept = !answer.held || answer.taken || answer.code != 0 || answer.result.is_some();
         let Some(sender) = self.sender(node, answer.start).filter(|_| is_kept) else { return };

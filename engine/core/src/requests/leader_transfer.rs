@@ -28,7 +28,6 @@ use crate::types::prepare::PrepareMode;
 use crate::types::request::Reply;
 
 /// The context of the message that tells a target to take over, if the cause is [`Cause::Ranking`]. Raft ignores it.
-/// Older releases set none, so all of their transfers stand.
 const BY_RANKING: &[u8] = b"ranking";
 
 /// Why leadership is transferred (S42, choice of leader).

@@ -362,7 +362,7 @@ mod tests {
         let mut core = lone_leader();
         core.local.config.max_uncommitted_size = 10;
         // The state machine never answers, so the commands would wait.
-        core.prepare.admission.suspend();
+        core.prepare.admission.exempt(1, u64::MAX);
         for token in 1..=20 {
             core.submit(token, Request::Propose("sixsix".into()), None);
             loop {

@@ -5,8 +5,6 @@
 //!                                                          └─► until an operator acknowledges it
 //! ```
 
-use std::collections::BTreeMap;
-
 use crate::types::cluster::{ClusterState, NodeId};
 use crate::types::verification::ReplacedState;
 
@@ -18,8 +16,6 @@ pub(crate) struct CatchUpBackups {
     pub failure: Option<String>,
     /// The saved states that no operator has acknowledged.
     pub replaced: Vec<ReplacedState>,
-    /// As a leader: the term and index of the first snapshot that each peer still has to reach.
-    first_offers: BTreeMap<NodeId, (u64, u64)>,
 }
 
 /// Whether an alarm leaves open that two members have different states. A member that was not compared is in no
@@ -71,16 +67,6 @@ impl CatchUpBackups {
              {reason}. Fix the cause, and the backup is retried automatically; or remove this member and let it join again \
              under a new id"
         ))
-    }
-
-    /// Returns the index of the first snapshot that was offered to a peer in this term and that it has not reached.
-    /// It stays the same across retries, even if those offer newer snapshots.
-    pub(super) fn first_offer(&mut self, peer: NodeId, term: u64, index: u64, matched: u64) -> u64 {
-        let first = self.first_offers.entry(peer).or_default();
-        if first.0 != term || first.1 <= matched {
-            *first = (term, index);
-        }
-        first.1
     }
 }
 

@@ -9,7 +9,7 @@ use crate::types::verification::{Alarm, CheckRecord, Difference, Group, Repair, 
 use crate::{Core, CoreOptions, SnapshotFile};
 
 const ALARM: Option<TransferPurpose> =
-    Some(TransferPurpose { repair_index: 50, requested: false, alarm: Some(Alarm { repair_index: 0 }) });
+    Some(TransferPurpose { repair_index: 0, requested: false, alarm: Some(Alarm { repair_index: 0 }) });
 
 /// Returns this core's cluster state with a difference at index 8.
 fn alarmed(core: &Core, groups: &[&[NodeId]]) -> ClusterState {
@@ -117,29 +117,18 @@ fn s33_a_repair_saves_the_only_backup() {
 #[test]
 fn s33_a_leader_announces_the_alarm_to_members_outside_its_group() {
     let mut core = leader(3, true);
-    assert_eq!(core.snapshots.catch_up_purpose(&core.local, &core.consensus, 3, 50), None);
+    assert_eq!(core.snapshots.catch_up_purpose(&core.local, 3), None);
     let mut cluster = alarmed(&core, &[&[1, 2], &[3]]);
     core.set_cluster(10, cluster.clone());
-    assert_eq!([2, 3].map(|to| core.snapshots.catch_up_purpose(&core.local, &core.consensus, to, 50)), [None, ALARM]);
-    assert_eq!(
-        core.snapshots.catch_up_purpose(&core.local, &core.consensus, 3, 70),
-        ALARM,
-        "a member on 0.2.0 saves one backup for all retries"
-    );
+    assert_eq!([2, 3].map(|to| core.snapshots.catch_up_purpose(&core.local, to)), [None, ALARM]);
 
     core.report_replaced_state(ReplacedState { index: 9, source: 3, backup: String::new() });
-    assert_eq!(
-        core.snapshots.catch_up_purpose(&core.local, &core.consensus, 2, 50),
-        ALARM,
-        "its own state came from another group"
-    );
+    assert_eq!(core.snapshots.catch_up_purpose(&core.local, 2), ALARM, "its own state came from another group");
 
     cluster.repair = Some(Repair { index: 10, source: 1 });
     core.set_cluster(10, cluster);
     assert_eq!(
-        core.snapshots
-            .catch_up_purpose(&core.local, &core.consensus, 3, 50)
-            .map(|purpose| (purpose.repair_index, purpose.alarm)),
+        core.snapshots.catch_up_purpose(&core.local, 3).map(|purpose| (purpose.repair_index, purpose.alarm)),
         Some((10, None))
     );
 }

@@ -142,27 +142,15 @@ impl Snapshots {
         Some(repair.index.max(members_known).max(pipeline.applied()))
     }
 
-    /// The purpose of the snapshot at `index` that raft sends to a peer. It announces an alarm, because the peer
+    /// The purpose of a snapshot that raft sends to a peer. It announces an alarm, because the peer
     /// and the snapshot may both be from before it.
-    pub(super) fn catch_up_purpose(
-        &mut self,
-        local: &Local,
-        consensus: &Consensus,
-        to: NodeId,
-        index: u64,
-    ) -> Option<TransferPurpose> {
+    pub(super) fn catch_up_purpose(&self, local: &Local, to: NodeId) -> Option<TransferPurpose> {
         let repair_index = local.cluster.repair_index();
         let replaced = self.catch_up.was_replaced_since(repair_index);
         if !replaced && !may_differ(&local.cluster, repair_index, [local.id, to]) {
             return transfer_purpose(local, false);
         }
-        let (term, matched) = (consensus.term(), consensus.match_index(to));
-        let first = self.catch_up.first_offer(to, term, index, matched);
-        Some(TransferPurpose {
-            repair_index: first.max(repair_index),
-            requested: false,
-            alarm: Some(Alarm { repair_index }),
-        })
+        Some(TransferPurpose { repair_index, requested: false, alarm: Some(Alarm { repair_index }) })
     }
 
     /// Sends a peer the snapshot that it has asked for. A leader leaves a peer to raft until the peer's log has reached

@@ -99,7 +99,7 @@ impl Snapshots {
         match consensus.snapshot().filter(|meta| meta.index == index && may_send) {
             Some(meta) => {
                 self.sending.insert(to, index);
-                let purpose = self.catch_up_purpose(local, consensus, to, index);
+                let purpose = self.catch_up_purpose(local, to);
                 out.snapshot_sends.push(SnapshotSend { to, meta, message, purpose });
             }
             None => consensus.not_sent(to, MessageType::MsgSnapshot),

@@ -560,8 +560,8 @@ impl Config {
 
     /// Whether only members may propose this command.
     ///
-    /// `admin_prefix` may extend `reserved_prefix`, so that a release that checks no role for it rejects those commands.
-    /// They are then open to admins only if the prepare step sees each one, and can keep it out of the log.
+    /// `admin_prefix` may extend `reserved_prefix`. Those commands are then open to admins only if the prepare step
+    /// sees each one, and can keep it out of the log.
     pub fn is_reserved(&self, command: &[u8]) -> bool {
         let is_for_admins = self.prepare == PrepareMode::Always && has_prefix(command, &self.admin_prefix);
         has_prefix(command, &self.reserved_prefix) && !is_for_admins

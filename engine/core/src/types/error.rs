@@ -134,7 +134,7 @@ pub struct Error {
 }
 
 /// Marks an [`Error::overload_timeout`] in rejection entries and between processes, where an error is a code and a
-/// message. A new code would be an internal error to older releases.
+/// message. Logs store it, so it must not change.
 const OVERLOAD_PREFIX: &str = "the cluster is overloaded: ";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -13,7 +13,7 @@ pub const FRAGMENT_FORMAT: u32 = 3;
 /// The first library format that permits the switch.
 pub const SWITCH_FORMAT: u32 = 3;
 
-/// A forwarded request to activate a version. Releases up to 0.6.0 send and read it as a [`MachineVersion`].
+/// A forwarded request to activate a version.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct VersionRequest {
     #[prost(uint32, tag = "1")]

@@ -1,4 +1,4 @@
-//! What a member regularly tells the others about itself. Releases up to 0.5.0 neither send nor read it.
+//! What a member regularly tells the others about itself.
 
 use crate::types::releases::ReleaseReport;
 
@@ -16,7 +16,7 @@ pub struct MemberReport {
     /// The mean time that its recent commands took to apply. 0 if unknown, or during a pause (S39, admission).
     #[prost(uint64, tag = "30")]
     pub command_ns: u64,
-    /// The part of that time in which the commands ran, and did not wait for the application. Sent since 0.8.0.
+    /// The part of that time in which the commands ran, and did not wait for the application.
     #[prost(uint64, tag = "32")]
     pub run_ns: u64,
     #[prost(int64, tag = "4")]
@@ -47,7 +47,7 @@ pub struct MemberReport {
     /// The term of the leader that sent that command.
     #[prost(uint64, tag = "12")]
     pub dropped_in_term: u64,
-    /// Unknown in the first seconds of a start. Releases up to 0.6.0 send neither this nor the next three fields.
+    /// Unknown in the first seconds of a start.
     #[prost(message, optional, tag = "20")]
     pub delay: Option<Delay>,
     /// The longest recent delay that its application has caused. It is known before `delay` is.
@@ -60,23 +60,17 @@ pub struct MemberReport {
     /// Absent if the application's release has no id (S48, canary), unless the sender is outvoted.
     #[prost(message, optional, boxed, tag = "40")]
     pub release: Option<Box<ReleaseReport>>,
-    /// Releases up to 0.7.0 do not send it, and all later ones do.
     #[prost(message, optional, boxed, tag = "50")]
     pub doubts: Option<Box<DoubtReport>>,
-    /// Only the leader gets it. Sent since 0.8.0.
+    /// Only the leader gets it.
     #[prost(message, optional, boxed, tag = "51")]
     pub departures: Option<Box<DepartureReport>>,
 }
 
 impl MemberReport {
-    /// Whether the sender is about to close. Releases up to 0.6.0 only announce a graceful stop.
+    /// Whether the sender is about to close.
     pub(crate) fn is_leaving(&self) -> bool {
         self.is_closing || self.is_stopping
-    }
-
-    /// Whether the sender's release has [`Self::departures`]. That field is absent while there are none.
-    pub(crate) fn lists_departures(&self) -> bool {
-        self.doubts.is_some()
     }
 }
 

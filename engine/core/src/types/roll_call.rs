@@ -133,7 +133,7 @@ pub struct History {
     /// (`accept_older_copy`).
     #[prost(bool, tag = "9")]
     pub accepted: bool,
-    /// The newest terms up to `index`, oldest first. Empty from a release that does not send them.
+    /// The newest terms up to `index`, oldest first.
     #[prost(message, repeated, tag = "10")]
     pub terms: Vec<TermStart>,
 }

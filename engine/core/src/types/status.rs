@@ -61,7 +61,7 @@ pub struct Status {
     /// Why the node stopped. While it runs: what prevents it from participating in its cluster, and what to
     /// do about it.
     pub error: Option<String>,
-    /// Seconds since the node was started. `None` in the status of an older node.
+    /// Seconds since the node was started. `None` if it is not running.
     #[serde(default)]
     pub uptime: Option<f64>,
     /// The state machine versions. `None` if no node uses versions.
@@ -76,7 +76,7 @@ pub struct Status {
     /// The size of the state and its quota. `None` if the state machine reports no size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaStatus>,
-    /// How much disk space the node has. `None` in the status of an older node.
+    /// How much disk space the node has. `None` until it has been measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStatus>,
     /// A difference in code that is expected during an upgrade (S29, changed code).
@@ -115,28 +115,26 @@ pub struct Status {
     /// The latest repair. `None` if there has been none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairStatus>,
-    /// The version of the library. `None` in the status of an older node.
+    /// The version of the library. `None` before the node has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// Which callers the node accepts. `None` in the status of an older node.
+    /// Which callers the node accepts. `None` in the status of the previous release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security: Option<SecurityStatus>,
     /// When the node's certificate or an intermediate that it needs expires, in seconds since 1970. `None` without a
     /// certificate file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expires: Option<u64>,
-    /// When the warnings about that expiry begin. `None` without TLS, and in the status of an older node.
+    /// When the warnings about that expiry begin. `None` without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_renewal_due: Option<u64>,
-    /// `None` without TLS, and in the status of an older node, whose `certificate_expires` also counts unused
-    /// certificates.
+    /// `None` without TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_path: Option<Box<CertificatePath>>,
-    /// The results that wait for clients. `None` in the status of an older node.
+    /// The results that wait for clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replies: Option<ReplyStatus>,
-    /// The engine's shares of memory, and then those that the application has reported. Empty in the status of an
-    /// older node.
+    /// The engine's shares of memory, and then those that the application has reported.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shares: Vec<ShareStatus>,
     /// The members that are much slower than a voter (S42, choice of leader).

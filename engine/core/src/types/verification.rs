@@ -191,8 +191,8 @@ pub struct RepairNotice {
 /// How a snapshot transfer relates to repairs and alarms.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct TransferPurpose {
-    /// The index of the latest repair that the sender knows; 0 if there is none. If `alarm` is set, it is an index
-    /// above the receiver's snapshot instead. Release 0.2.0 takes that for a repair, and so saves a backup too.
+    /// The index of the latest repair that the sender knows; 0 if there is none. It must be ignored if `alarm` is
+    /// set, because the previous release then sends another index.
     #[prost(uint64, tag = "1")]
     pub repair_index: u64,
     /// Whether the receiver asked for the snapshot to finish that repair, or to heal (S48, canary). Raft takes no

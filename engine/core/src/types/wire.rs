@@ -61,15 +61,15 @@ pub struct Hello {
     #[prost(bool, tag = "12")]
     pub removed: bool,
     /// The sender's history, which shows whether its directory was rolled back (S21, older copies). `None`
-    /// from a release that keeps no history.
+    /// if its directory keeps none.
     #[prost(message, optional, boxed, tag = "13")]
     pub history: Option<Box<History>>,
-    /// The state machine versions that the sender's application supports. Empty if no node uses versions, or
-    /// from a release without them (S22, versions).
+    /// The state machine versions that the sender's application supports. Empty if no node uses versions
+    /// (S22, versions).
     #[prost(message, repeated, tag = "14")]
     pub versions: Vec<MachineVersion>,
     /// The language runtime of the sender's state machine, with its version. Empty if the application does
-    /// not declare it, or from a release that does not send it.
+    /// not declare it.
     #[prost(string, tag = "15")]
     pub language: String,
     /// The newest library format that the sender supports. 0 means 1 (S24, library format).
@@ -92,7 +92,7 @@ pub struct Hello {
     #[prost(bytes = "vec", tag = "20")]
     pub found: Vec<u8>,
     /// The `cluster_id` of the cluster that the sender belongs to, or was started to bootstrap. Empty if
-    /// unknown, or from a release that does not send it.
+    /// unknown.
     #[prost(string, tag = "21")]
     pub cluster_id: String,
     /// The size of state, in bytes, that the sender can hold; 0 if it sets no limit (S28, state quota).
@@ -116,10 +116,10 @@ pub struct Hello {
     /// The version of the library that the sender runs. A peer with none, or with one before 0.9.0, is rejected.
     #[prost(string, tag = "36")]
     pub release: String,
-    /// Whether the sender's forwards carry deadlines and may be held, in any library format (S39, admission).
+    /// Always true. Without it, the previous release would not hold the sender's forwards (S39, admission).
     #[prost(bool, tag = "50")]
     pub awaits_admission: bool,
-    /// Whether a `MemberReport` follows the handshake (S41, graceful stop). 0.6.0 sends one without saying so.
+    /// Always true. Without it, the previous release would not wait for a `MemberReport` (S41, graceful stop).
     #[prost(bool, tag = "51")]
     pub sends_reports: bool,
     /// The members' former addresses, which a node that joins must not dial either (S50, running copies).
@@ -251,7 +251,7 @@ pub struct ForwardedProposal {
     /// The command's position in its client session, if it belongs to one.
     #[prost(message, optional, tag = "4")]
     pub place: Option<ForwardedPlace>,
-    /// The milliseconds left until the caller's deadline; 0 if it has none. See `Hello.awaits_admission`.
+    /// The milliseconds left until the caller's deadline; 0 if it has none.
     #[prost(uint32, tag = "10")]
     pub timeout_ms: u32,
     /// Tells the sender's clients apart, so that they take turns. 0 is its own application.
@@ -355,7 +355,7 @@ pub struct DigestReport {
     #[prost(message, repeated, tag = "5")]
     pub details: Vec<DigestMark>,
     /// Identifies the state that these sums belong to. It changes on each start and each restore, which
-    /// invalidates earlier comparisons. 0 from a release that does not send it.
+    /// invalidates earlier comparisons.
     #[prost(fixed64, tag = "6")]
     pub state: u64,
     /// `outcomes` is complete after this index …
@@ -396,7 +396,8 @@ pub struct DigestAnswer {
     /// The number of the state, copied from the report.
     #[prost(fixed64, tag = "5")]
     pub state: u64,
-    /// The report's `outcomes` were compared up to this index. `None` from a release that ignores them.
+    /// The report's `outcomes` were compared up to this index. Always set, because the previous release lists no
+    /// more outcomes if it is absent.
     #[prost(uint64, optional, tag = "6")]
     pub listed_upto: Option<u64>,
     /// The index after which the leader knows no sums, to the end of that window. The follower is to list its

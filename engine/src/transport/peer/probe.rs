@@ -13,7 +13,7 @@ use crate::wire::{Hello, PROTOCOL_VERSION, Welcome};
 
 /// Returns the `Hello` of the node at `addr`, or `None` if no node responds in time.
 ///
-/// The handshake is addressed to no node. Every release rejects it with its own `Hello`, and acts on nothing in it.
+/// The handshake is addressed to no node. The node rejects it with its own `Hello`, and acts on nothing in it.
 pub async fn identify(shared: &TransportShared, addr: &str) -> Option<Hello> {
     let config = &shared.config;
     let ask = async {

@@ -73,15 +73,15 @@ pub struct MembersWire {
     /// Whether the sender's application has stopped taking work. `None` if the sender cannot tell.
     #[prost(bool, optional, tag = "17")]
     pub blocked: Option<bool>,
-    /// The sender's timing. A node of an older release sends 0.
+    /// The sender's timing.
     #[prost(uint64, tag = "18")]
     pub election_timeout_ms: u64,
     #[prost(uint64, tag = "19")]
     pub heartbeat_interval_ms: u64,
-    /// Whether the commands that the sender accepts are reaching a leader. `None` from an older release.
+    /// Whether the commands that the sender accepts are reaching a leader.
     #[prost(bool, optional, tag = "20")]
     pub forwarding: Option<bool>,
-    /// Whether the sender was removed, so that its list no longer changes. A node of an older release does not say.
+    /// Whether the sender was removed, so that its list no longer changes.
     #[prost(bool, tag = "21")]
     pub removed: bool,
 }

@@ -108,10 +108,6 @@ struct QueryWire {
     stale: bool,
 }
 
-/// The `seen` of a stale query. A node that does not know `stale` takes the query for a watch, and answers it
-/// immediately as long as it has a leader.
-const UNSEEN_DIGEST: u64 = 0x9e37_79b9_7f4a_7c15;
-
 #[derive(Clone, PartialEq, prost::Message)]
 struct InSessionWire {
     #[prost(uint64, tag = "1")]
@@ -125,7 +121,7 @@ struct InSessionWire {
     /// Whether an earlier attempt may have reached a leader, or may still reach one.
     #[prost(bool, tag = "10")]
     retry: bool,
-    /// The milliseconds left until the caller's deadline, or 0 if it has none. Older clients do not send it.
+    /// The milliseconds left until the caller's deadline, or 0 if it has none. If absent, the call's timeout counts.
     #[prost(uint32, optional, tag = "11")]
     caller_timeout_ms: Option<u32>,
 }
@@ -282,7 +278,7 @@ pub struct ErrorWire {
     path: Option<String>,
     #[prost(bool, tag = "9")]
     lasting: bool,
-    /// The real code, if `code` is a more general one that older clients know. Otherwise 0.
+    /// The real code, if `code` is a more general one that every client knows. Otherwise 0.
     #[prost(int32, tag = "15")]
     exact_code: i32,
 }
@@ -417,8 +413,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::CloseSession(session) => RequestWire::CloseSession(*session),
         Request::Read => RequestWire::Read(()),
         Request::Query(Query { data, not_before, seen, stale, .. }) => {
-            let seen = if *stale { Some(UNSEEN_DIGEST) } else { *seen };
-            RequestWire::Query(QueryWire { data: data.clone(), not_before: *not_before, seen, stale: *stale })
+            RequestWire::Query(QueryWire { data: data.clone(), not_before: *not_before, seen: *seen, stale: *stale })
         }
         Request::ReserveId { addr } => RequestWire::ReserveId(addr.clone()),
         Request::Join { id, addr, directory, learner, versions, format } => RequestWire::Join(JoinWire {
@@ -447,17 +442,6 @@ fn request_to_wire(request: &Request) -> RequestWire {
     }
 }
 
-/// Infers the caller's timeout from the call of an older client, which sends only that of its attempt. The two are the
-/// same unless the attempt was cut to the client's retry interval. The caller's timeout is then unknown.
-fn older_callers_timeout_ms(attempt_ms: Option<u64>, command_bytes: usize) -> u32 {
-    const FIRST_INTERVAL_MS: u64 = 1500;
-    const MAX_SHORTFALL_MS: u64 = 150;
-    let first = FIRST_INTERVAL_MS.saturating_add(command_bytes as u64 / 1000);
-    let is_interval =
-        |ms: &u64| (0..16).any(|doublings| first.saturating_mul(1 << doublings).abs_diff(*ms) <= MAX_SHORTFALL_MS);
-    attempt_ms.filter(|ms| !is_interval(ms)).and_then(|ms| u32::try_from(ms).ok()).unwrap_or(0)
-}
-
 fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>, group: Group) -> Result<Request> {
     Ok(match request {
         RequestWire::Propose(data) => Request::command(group, data),
@@ -470,7 +454,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>, group: Group
             caller_timeout_ms,
         }) => {
             let caller_timeout_ms =
-                caller_timeout_ms.unwrap_or_else(|| older_callers_timeout_ms(timeout_ms, data.len()));
+                caller_timeout_ms.unwrap_or_else(|| timeout_ms.and_then(|ms| u32::try_from(ms).ok()).unwrap_or(0));
             let attempt = Attempt { retry, caller_timeout_ms, group };
             Request::ProposeInSession(InSession { session, sequence, first_open, attempt }, data)
         }

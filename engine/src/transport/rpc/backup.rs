@@ -325,8 +325,7 @@ impl Download {
             tonic::Code::Unimplemented => Error::not_done(
                 ErrorCode::ConnectionFailed,
                 format!(
-                    "the server at {addr} does not support {feature}: it runs an older version, or is not a raftify \
-                     node; upgrade it, or use another member"
+                    "the server at {addr} does not support {feature}, so it is not a raftify node; check the address"
                 ),
             ),
             _ => failure(addr, &status, false),

@@ -405,7 +405,7 @@ impl Drop for EndOnDrop {
 pub struct CallStream(Arc<EndOnDrop>);
 
 impl CallStream {
-    /// Opens the stream. Returns `None` if the node is too old to support the method, or has no free slot for the
+    /// Opens the stream. Returns `None` if that fails, as when the node has no free slot for the
     /// stream. `client` receives the outcomes of [`Self::submit`], and the cluster information from the node at
     /// `addr`. Returns an error if that node belongs to a different cluster.
     pub async fn open(channel: SanitizedChannel, addr: &str, client: ClientLink) -> Result<Option<Self>, Unreachable> {

@@ -68,11 +68,11 @@ async fn beside<T>(heard: &mut mpsc::UnboundedReceiver<Incoming>, client: impl F
     }
 }
 
-/// The service of a node that was released before there was the method `Calls`.
+/// The service of a node that has no free slot for a `Calls` stream.
 #[derive(Clone)]
-struct Older(RaftService);
+struct Full(RaftService);
 
-impl Service<http::Request<Body>> for Older {
+impl Service<http::Request<Body>> for Full {
     type Response = HttpAnswer;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<HttpAnswer, Infallible>> + Send>>;
@@ -86,8 +86,8 @@ impl Service<http::Request<Body>> for Older {
         let client = ClientUsage::new(&settings(1, "").budget);
         request.extensions_mut().insert(Accepted { standing: Default::default(), caller, client });
         if request.uri().path() == CALLS {
-            let unknown = Status::unimplemented("no such method").into_http();
-            return Box::pin(std::future::ready(Ok(unknown)));
+            let refusal = Status::resource_exhausted("no free slot").into_http();
+            return Box::pin(std::future::ready(Ok(refusal)));
         }
         self.0.call(request)
     }
@@ -102,7 +102,7 @@ impl SnapshotIntake for NoIntake {
 }
 
 #[test]
-fn a_node_of_an_older_version_is_asked_call_by_call() {
+fn a_node_without_room_for_a_stream_is_asked_call_by_call() {
     run(async {
         let (tell, mut heard) = mpsc::unbounded_channel();
         let (_stop, stopped) = watch::channel(false);
@@ -110,7 +110,7 @@ fn a_node_of_an_older_version_is_asked_call_by_call() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let incoming = tonic::transport::server::TcpIncoming::from(listener);
-        let service = Older(RaftService::new(Arc::new(shared)));
+        let service = Full(RaftService::new(Arc::new(shared)));
         tokio::spawn(async move {
             tonic::transport::Server::builder().serve_with_incoming(service, incoming).await.unwrap();
         });

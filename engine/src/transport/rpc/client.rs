@@ -99,10 +99,7 @@ pub(in crate::transport) fn failure(addr: &str, status: &Status, doubt: bool) ->
         return Error::not_done(code, status.message());
     }
     if status.code() == tonic::Code::Unimplemented {
-        return Error::not_done(
-            ErrorCode::ConnectionFailed,
-            "the server is not a raftify node, or runs an older version; check the address",
-        );
+        return Error::not_done(ErrorCode::ConnectionFailed, "the server is not a raftify node; check the address");
     }
     let text = format!("the connection to {addr} failed: {}", of_status(status));
     if doubt {

@@ -1,5 +1,5 @@
 //! A client's connection to one node. Calls are multiplexed over the `Calls` stream. The unary `Call` method is
-//! used for older nodes that lack `Calls`, and for calls that are too large for the stream.
+//! used if the node has no free slot for that stream, and for calls that are too large for the stream.
 
 use std::future::Future;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Opens the call stream on this connection, if the node at `addr` supports it. `client` receives the outcomes
+    /// Opens the call stream on this connection, if the node at `addr` has room for it. `client` receives the outcomes
     /// of [`Self::submit`] and the member list. Returns an error if the node does not respond within `patience`, or
     /// belongs to a different cluster. No request has been sent in that case.
     pub async fn open(

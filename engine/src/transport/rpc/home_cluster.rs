@@ -6,7 +6,7 @@
 //! call stream.
 //!
 //! Invariant: once a client has a cluster, it sends no request to a node that reports a different cluster or none
-//! yet. Nodes from earlier releases do not report one, and are accepted.
+//! yet.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ const REMEMBERED: usize = 1024;
 /// The cluster that a node reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeCluster {
-    /// The node runs an earlier release, which does not report its cluster.
+    /// The response says nothing about the cluster, as when the connection has failed.
     Untold,
     /// The cluster has not been bootstrapped yet, or the node is waiting to be added to one.
     NoneYet,

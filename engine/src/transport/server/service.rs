@@ -93,7 +93,7 @@ fn open_stream(
     request: http::Request<Body>,
     method: Method,
 ) -> HttpAnswer {
-    // A client is authorized on its stream, where older clients understand an error too.
+    // A client is authorized on its stream, which can carry the error.
     if matches!(method, Method::Backup | Method::Log) {
         if let Some(refusal) = refuse_spare(&shared, &from) {
             return refusal;
