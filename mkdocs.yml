@@ -93,6 +93,7 @@ nav:
       - reference/metrics.md
       - reference/quota.md
       - reference/upgrade-notes.md
+      - reference/older-data.md
       - reference/call-format.md
       - reference/performance.md
       - reference/glossary.md
@@ -106,7 +107,6 @@ nav:
       - internals/disk-format.md
       - internals/objects-format.md
       - internals/sql-pages.md
-      - internals/older-releases.md
       - internals/archive.md
       - Contributing:
           - contributing/changes.md
