@@ -420,7 +420,7 @@ fn s11_who_takes_no_part_yet_does_not_vote() {
     assert!(moved_by_a_candidate(&mut joined(1)), "a member");
 }
 
-fn ticket(incarnation: Uid) -> Ticket {
+pub(super) fn ticket(incarnation: Uid) -> Ticket {
     Ticket {
         reserved_id: 1,
         raft_addr: "h:1".into(),

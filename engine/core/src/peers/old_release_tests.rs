@@ -1,9 +1,9 @@
 //! Tests of handshakes with a peer whose release is too old.
 
-use crate::peers::handshake_tests::stranger;
+use crate::peers::handshake_tests::{stranger, ticket};
 use crate::test_cores::{founders, leader, log, options};
 use crate::types::cluster::{ClusterState, Uid};
-use crate::types::request::{Ticket, Timeout};
+use crate::types::request::Timeout;
 use crate::types::status::{Event, Role};
 use crate::types::wire::{Hello, RELEASE, Verdict, Welcome};
 use crate::{Core, CoreOptions, new_log};
@@ -86,6 +86,7 @@ fn empty_nodes_do_not_bootstrap_beside_an_old_initial_voter() {
     let mut log = log(snapshot, (cluster.index, cluster.cluster), 1);
     (log.hard_state, log.terms) = (hard_state, vec![]);
     let mut core = Core::new(options(log)).unwrap();
+    core.local.config.awaits_all_voters = true;
 
     core.receive_hello(&Hello { to: 1, digest: 1, ..stranger(3, None) });
     core.receive_hello(&member("0.8.0"));
@@ -97,14 +98,13 @@ fn a_join_of_an_old_cluster_fails_with_the_reason() {
     let mut log = log(None, (0, ClusterState::default()), 0);
     (log.hard_state, log.terms, log.identity.digest) = (Default::default(), vec![], 0);
     let mut core = Core::new(CoreOptions { initial: Default::default(), ..options(log) }).unwrap();
-    let ticket = Ticket { reserved_id: 1, leader_id: 2, leader_addr: "h:2".into(), peers: [(2, "h:2".into())].into() };
-    core.become_member(1, &ticket, Timeout::After(std::time::Duration::from_secs(1)));
+    core.become_member(1, &ticket(Uid(9)), Timeout::After(std::time::Duration::from_secs(1)));
 
     assert!(!core.receive_welcome(2, &answer(Verdict::Later, member("0.8.0"))));
     assert_eq!(core.status().error.as_deref(), Some(REASON));
 
     core.begin_turn(2 * SECOND, 1);
-    core.tick();
+    core.expire();
     let completions = format!("{:?}", core.poll().completions);
     assert!(completions.contains(REASON), "{completions}");
 }

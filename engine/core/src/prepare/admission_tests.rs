@@ -10,7 +10,7 @@ use crate::types::error::{Committed, Result};
 use crate::types::machine::{BatchTime, MachineAnswer, MachineRequest};
 use crate::types::request::{Attempt, FIRST_INTERNAL_TOKEN, InSession, Reply, Request, Token};
 use crate::types::wire::{Forward, ForwardAnswer, ForwardedProposal};
-use crate::{Core, PREPARE_FORMAT, PeerMessage};
+use crate::{Core, PREPARE_FORMAT};
 
 const COST_US: Micros = 40_000;
 const SECOND: Micros = 1_000_000;

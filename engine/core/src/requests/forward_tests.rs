@@ -158,10 +158,13 @@ fn s15_a_forward_for_another_term_of_the_leader_is_not_taken() {
 #[test]
 fn of_one_that_forwards_under_ever_new_starts_little_is_kept() {
     let mut core = leader(3, true);
+    // The state machine never answers, so the commands would wait.
+    core.prepare.admission.exempt(3, u64::MAX);
     for start in 1..100 {
         for number in [1, 1, 2, 2] {
             core.receive_forward(3, Forward { term: 3, start, number, proposals: proposals(), to_start: 7 });
         }
+        core.poll();
     }
     assert!(core.forwards.accepted.senders() <= 8);
     assert_eq!(core.positions().last, 10 + 2 * 99, "each is taken once");
