@@ -54,7 +54,7 @@ def assert_equal_states(cluster: ProcessCluster) -> None:
 @pytest.mark.parametrize("cls", [Plain, Bell, Calendar, Shared, Notes])
 def test_a_class_is_upgraded_under_writes(cls: Any, tmp_path: Path) -> None:
     old, new = older(cls), script("format_node.py", cls.__name__)
-    # The previous release runs these two in an older format only if an earlier one has founded the cluster.
+    # A new cluster of these two starts in format 9, so this imitates one that is older.
     founder = older(cls, "8") if cls in (Bell, Calendar) else old
 
     with ProcessCluster(tmp_path, founder) as cluster, closing(Writer(cluster, cls)) as writer:
