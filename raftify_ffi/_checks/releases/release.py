@@ -5,7 +5,7 @@ from collections.abc import Collection
 from typing import Final
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import asdict, replace
 
 from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Schema, schema_of
@@ -159,7 +159,7 @@ class Announcement(msgspec.Struct):
 
         source = self.release.source.within(min(room, _MAX_ANNOUNCED_SOURCE_BYTES))
         details = _Details(self.release.id, self.start, source, self.release.stable_code, step, self.switches)
-        return msgspec.json.encode(_Announced(*astuple(code), details)).decode()
+        return msgspec.json.encode(_Announced(**asdict(code), details=details)).decode()
 
     @classmethod
     def decode(cls, text: str) -> Announcement | None:

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Iterable
 from itertools import islice
-from typing import Annotated, AnyStr, Final
+from typing import Annotated, Final
 
 from msgspec import Meta
 
@@ -32,9 +32,9 @@ def wanted(limit: int | None) -> int:
     return limit or sys.maxsize
 
 
-def page_of[V](items: Iterable[tuple[AnyStr, V]], limit: int) -> dict[AnyStr, V]:
+def page_of[K: (str, bytes), V](items: Iterable[tuple[K, V]], limit: int) -> dict[K, V]:
     """Returns the first items, up to a total length of their keys. Only the page after the last one is empty."""
-    page, length, is_short = dict[AnyStr, V](), 0, True
+    page, length, is_short = dict[K, V](), 0, True
     for key, value in islice(items, limit):
         if (length := length + len(key)) > _MAX_LENGTH and page:
             break
