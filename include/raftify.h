@@ -1001,16 +1001,6 @@ typedef struct raftify_digest {
   uint32_t reserved;
 } raftify_digest;
 
-/**
- * The former name of raftify_state_size_fn.
- */
-typedef raftify_state_size_fn StateSizeFn;
-
-/**
- * The former name of raftify_frees_space_fn.
- */
-typedef raftify_frees_space_fn FreesSpaceFn;
-
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus

@@ -59,10 +59,6 @@ pub type QueryFn = Option<
 pub type StateSizeFn = Option<unsafe extern "C" fn(user_data: *mut c_void) -> u64>;
 /// Says whether a command frees space. See raftify_machine.
 pub type FreesSpaceFn = Option<unsafe extern "C" fn(user_data: *mut c_void, data: *const u8, len: usize) -> i32>;
-/// The former name of raftify_state_size_fn.
-pub type OldStateSizeFn = StateSizeFn;
-/// The former name of raftify_frees_space_fn.
-pub type OldFreesSpaceFn = FreesSpaceFn;
 /// Hashes a slice of the state. See raftify_machine.
 pub type DigestFn = Option<
     unsafe extern "C" fn(user_data: *mut c_void, cursor: *const u8, len: usize, writer: *mut DigestWriter) -> i32,

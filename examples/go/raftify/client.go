@@ -13,8 +13,6 @@ import (
 	"time"
 )
 
-const withdrawRetryInterval = 100 * time.Millisecond
-
 // ClientConfig configures a client.
 type ClientConfig struct {
 	// Addrs holds the host:port of one or more members.
@@ -148,17 +146,8 @@ func (c *Client) wait(ctx context.Context, token cgo.Handle, answers <-chan answ
 		return <-answers // the library has the same deadline, and its error gives the reason
 	}
 
-	// A library before 0.7.0 can miss a withdrawal that coincides with a failed attempt.
-	retry := time.NewTicker(withdrawRetryInterval)
-	defer retry.Stop()
-	for {
-		c.withdraw(token)
-		select {
-		case a := <-answers:
-			return a
-		case <-retry.C:
-		}
-	}
+	c.withdraw(token)
+	return <-answers
 }
 
 func (c *Client) withdraw(token cgo.Handle) {
