@@ -5,9 +5,10 @@ import inspect
 import sys
 import types
 import typing
-from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
+
+from .hidden_types import annotations_of, correct_records
 
 
 def enclosing_names() -> dict[str, Any]:
@@ -47,33 +48,15 @@ def _can_be_in_annotation(attribute: object) -> bool:
     return attribute is not None and not hasattr(type(attribute), "__get__")
 
 
-def _annotations_of(owner: Any) -> dict[str, Any]:
-    """Returns the annotations of a class or a method, in which a method `list` or a field `date` does not hide a type.
-
-    Python evaluates them in the scope of the finished class. So this calls a copy of the function that does so, which
-    sees only the attributes that can be meant.
-    """
-    annotate = getattr(owner, "__annotate__", None)
-    if not isinstance(annotate, types.FunctionType) or "__classdict__" not in annotate.__code__.co_freevars:
-        return inspect.get_annotations(owner)
-
-    cells = dict(zip(annotate.__code__.co_freevars, annotate.__closure__ or ()))
-    attributes = cells["__classdict__"].cell_contents
-    visible = {name: value for name, value in attributes.items() if _can_be_in_annotation(value)}
-    cells["__classdict__"] = types.CellType(visible)
-
-    copy = types.FunctionType(annotate.__code__, annotate.__globals__, closure=tuple(cells.values()))
-    return dict(copy(Format.VALUE))
-
-
 def field_hints(cls: type[Any], names: dict[str, Any]) -> dict[str, Any]:
     """Returns the annotations of a class and its bases. Raises `NameError` for a name that is not defined yet."""
     hints: dict[str, Any] = {}
     for base in reversed(cls.__mro__):
         module = getattr(sys.modules.get(base.__module__), "__dict__", {})
         # `get_type_hints` would use one scope for all bases, so each gets a class of its own.
-        alone = type(base.__name__, (), {"__annotations__": _annotations_of(base)})
+        alone = type(base.__name__, (), {"__annotations__": annotations_of(base)})
         hints |= typing.get_type_hints(alone, module, _scope(base, module, names), include_extras=True)
+    correct_records(hints.values())
     return hints
 
 
@@ -82,5 +65,7 @@ def method_hints(function: Callable[..., Any], home: type[Any], names: dict[str,
     unwrapped = inspect.unwrap(function)
     module = getattr(unwrapped, "__globals__", {})
     type_params = getattr(function, "__type_params__", ())
-    alone = types.SimpleNamespace(__annotations__=_annotations_of(function), __type_params__=type_params)
-    return typing.get_type_hints(alone, module, _scope(home, module, names), include_extras=True)
+    alone = types.SimpleNamespace(__annotations__=annotations_of(function), __type_params__=type_params)
+    hints = typing.get_type_hints(alone, module, _scope(home, module, names), include_extras=True)
+    correct_records(hints.values())
+    return hints

@@ -1,12 +1,15 @@
 """Ordinary Python works in a `Replicated` class: annotations, inheritance, exception classes and introspection."""
 
+import dataclasses
 import importlib
 import inspect
 import pickle
 import pydoc
+from datetime import date
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
@@ -15,6 +18,29 @@ from raftify_ffi._replicated.definition.replicated import interface_of
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica
+
+
+def test_an_attribute_of_a_record_does_not_hide_a_type() -> None:
+    @dataclasses.dataclass
+    class Booking:
+        start: date
+        counts: dict[str, int]
+        date: str | None = None
+
+        def dict(self) -> None: ...
+
+    class Day(msgspec.Struct):
+        date: date
+        bookings: list[Booking]
+
+    class Calendar(Replicated):
+        days: dict[bytes, Day]
+        bytes: int = 0
+
+    assert interface_of(Calendar).described()["fields"]["days"] == (
+        "dict[bytes, {bookings: list[{counts: dict[str, int], date: None | str, start: date}], date: date}]"
+    )
+
 
 GENERIC = """
 from __future__ import annotations
