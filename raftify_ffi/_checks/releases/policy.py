@@ -242,7 +242,7 @@ class Pair:
 
     @property
     def likeness(self) -> Likeness:
-        if self.mine.code.id != self.other.code.id:
+        if self.mine.code.id != self.other.code.id or self.mine.has_other_python(self.other):
             return Likeness.DIFFERENT
         if self._source_change is SourceChange.UNKNOWN:
             return Likeness.UNKNOWN
@@ -257,7 +257,7 @@ class Pair:
             return "The edits cannot be named, because one of the releases has no source digests"
         if self._source_change is not SourceChange.SAME:
             return f"In the source, {listed_edits(self.edits())}"
-        if self.other.code.python not in ("", self.mine.code.python):
+        if self.mine.has_other_python(self.other):
             return (
                 "The source is the same, but Python's version differs. If a command's result depends on that, stop "
                 "all nodes gracefully on the previous version before you change it"

@@ -160,7 +160,7 @@ class Record:
 
         #: The last other release that has read this directory's state.
         self.previous = deployments.previous
-        if self.last is not None and self.last.id != release.id:
+        if self.last is not None and not self._is_this_release(self.last):
             self.previous = self.last
         else:
             deployments.new_hashes = {}
@@ -176,6 +176,9 @@ class Record:
                 pair.has_same_commands and not is_strict and not deployments.refuses_replays
             )
         self.start = self._kind_of_start()
+
+    def _is_this_release(self, other: Release) -> bool:
+        return other.id == self._release.id and not self._release.has_other_python(other)
 
     def _release_as_seen_here(self) -> Release:
         release = self._release.after(self.previous)
@@ -297,7 +300,7 @@ class Record:
         self._begin_comparison(own_until, snapshot_index)
         self._before_state = replace(contents, runs=list(contents.runs))
 
-        if contents.runs and contents.runs[-1].id == self._release.id:
+        if contents.runs and self._is_this_release(contents.runs[-1]):
             self._applied_before = contents.runs.pop().until or 0
 
         runs = []

@@ -50,6 +50,10 @@ class Release(msgspec.Struct):
             code = self.stable_code or self.code.id
             self.id = short_hash([code, self.source.id]) if self.source.id else code
 
+    def has_other_python(self, other: Release) -> bool:
+        """The same code can have other results there, although its id is the same."""
+        return other.code.python not in ("", self.code.python)
+
     def after(self, previous: Release | None) -> Release:
         """Returns this release on a node that ran `previous` before."""
         if previous is None or not previous.source.id:
