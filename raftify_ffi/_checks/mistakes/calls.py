@@ -112,7 +112,7 @@ class CallCheck(CallChecks):
             return None
 
         place = f"{caller.code.co_filename}:{_lines(caller)[0]}"
-        problem = f"{place}: {self._name} calls {name}(), which has another result on each node and after each restart"
+        problem = f"{place}: {self._name} calls {name}(){_library_between(call, caller)}, which has another result on each node and after each restart"
         text = advice.value
         if not self._is_activation:
             text = f"{text}. {_DEPLOYING}"
@@ -156,6 +156,15 @@ def _public_source(call: ObservedCall) -> Source:
         if name.isidentifier() and not name.startswith("_"):
             source = Source(f"{module}.{name}", _ADVICE_BY_MODULE.get(module, source.advice))
     return source
+
+
+def _library_between(call: ObservedCall, own_caller: Caller) -> str:
+    """Names the package that makes the call, because the application's line does not show it."""
+    for caller in reversed(call.callers[: call.callers.index(own_caller)]):
+        package, file = _package(_module(caller)), caller.code.co_filename
+        if not file.startswith("<") and not is_standard(package, file):
+            return f" through {package}"
+    return ""
 
 
 def _lines(caller: Caller) -> tuple[int, int]:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 class Advice(enum.Enum):
     CLOCK = "Use self.raft.now instead"
     DATE = "Use datetime.fromtimestamp(self.raft.now, timezone.utc) instead"
+    TODAY = "Use datetime.fromtimestamp(self.raft.now, timezone.utc).date() instead"
     DRAW = "Use self.raft.random instead"
     ID = "Use self.raft.random.uuid4() instead, or pass the id as an argument if it is secret"
     SECRET = (
@@ -93,7 +94,8 @@ class Sources:
         if name in _DRAWS and issubclass(type(owner), random.Random) and id(owner) not in self._seeded_ids:
             return Source(f"random.{name}", Advice.DRAW)
         if name in _CURRENT_DATES and is_class(owner) and issubclass(owner, datetime.date):
-            return Source(f"{owner.__name__}.{name}", Advice.DATE)
+            advice = Advice.DATE if issubclass(owner, datetime.datetime) else Advice.TODAY
+            return Source(f"{owner.__name__}.{name}", advice)
         return None
 
     def _find_numpy_function(self, function: Any, argument: Any) -> Source | None:
