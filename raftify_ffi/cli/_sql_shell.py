@@ -211,7 +211,11 @@ def _naming_line(line: int | None) -> Iterator[None]:
 @contextlib.contextmanager
 def _history() -> Iterator[None]:
     """Enables line editing, and keeps the history in a file that only its owner can read."""
-    import readline  # importing it changes `input` for the whole process
+    try:
+        import readline  # importing it changes `input` for the whole process
+    except ImportError:  # it is an optional part of Python, which pip cannot install
+        yield
+        return
 
     path = os.path.expanduser(os.environ.get("RAFTIFY_SQL_HISTORY", _HISTORY_FILE))
     readline.set_history_length(_HISTORY_LINES)
