@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format
 
 from support.compat.interface import python as interface
 
@@ -19,7 +20,7 @@ def public_parameters():
         member = interface.look_up(name)
         member = getattr(member, "__func__", member)
         if inspect.isfunction(member) and member.__code__.co_filename != "<string>":  # not a generated __init__
-            for parameter in inspect.signature(member).parameters.values():
+            for parameter in inspect.signature(member, annotation_format=Format.STRING).parameters.values():
                 yield f"{name}.{parameter.name}", parameter
 
 
