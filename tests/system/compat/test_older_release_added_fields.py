@@ -18,7 +18,9 @@ NEW = release(2)
 
 def program(is_upgraded: bool, version: int = 2) -> Program:
     variables = environment() if is_upgraded else older_environment()
-    return script("evolving_node.py", str(version), environment=variables, snapshot_entries=10, trailing_entries=0)
+    # `fill` sets a key of version 2 early, and such a state cannot be compared before that version.
+    settings = {"snapshot_entries": 10, "trailing_entries": 0, "verify_interval": 0}
+    return script("evolving_node.py", str(version), environment=variables, **settings)
 
 
 def write(cluster: ProcessCluster) -> None:

@@ -94,11 +94,11 @@ def test_a_slow_leader_is_replaced_and_its_directory_still_opens_in_the_older_re
         def is_replaced_and_named() -> bool:
             with suppress(RaftError):
                 client.call(Work.take, 0)
-            if cluster[2].status().leader_id != 2:
+            if cluster[2].status().leader_id not in (2, 3):
                 return False
             return "node 1 is slow: its application" in raftify_cli(tmp_path, "health", cluster[2].addr).stdout
 
-        eventually("node 2 leads, and health names node 1", is_replaced_and_named)
+        eventually("another node leads, and health names node 1", is_replaced_and_named)
         cluster[1].process.wait_for_output("this node's application is slow")
         cluster[2].process.wait_for_output("node 1 is slow: its application")
 

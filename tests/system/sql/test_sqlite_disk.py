@@ -76,7 +76,8 @@ class Members(LoopCluster):
         return self
 
     async def execute(self, sql: str) -> None:
-        await SqliteStore.on(self.leader.raft).execute(sql, timeout=TIMEOUT)
+        leader = await self.wait_for_leader(timeout=TIMEOUT)
+        await SqliteStore.on(leader.raft).execute(sql, timeout=TIMEOUT)
 
     async def health(self) -> tuple[bool, str]:
         return (await assess([self.leader.raft.addr], TIMEOUT, 0.2)).judge()
