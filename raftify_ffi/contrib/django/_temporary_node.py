@@ -122,6 +122,7 @@ def main(addr: str, secret_file: str, on_connect: str, backup: str) -> None:
         directory = Path(secret_file).parent
         directory.mkdir(mode=0o700)
         cleanup.callback(shutil.rmtree, directory)
+        cleanup.callback(signal.signal, signal.SIGTERM, signal.SIG_IGN)  # a second signal must not interrupt that
         Path(secret_file).touch(mode=0o600)
         Path(secret_file).write_text(new_secret())
 
