@@ -171,7 +171,6 @@ def test_a_deterministic_or_silenced_command_gets_no_warning(load: Load, body: s
     ],
 )
 def test_numpy_gets_a_warning_unless_the_command_seeds_it(load: Load, body: str, name: str | None) -> None:
-    pytest.importorskip("numpy")
     found = warnings_of(desk(load, body, {"lazy import time": "lazy import numpy\nlazy import time"}))
     assert [f"calls {name}()" in text for text in found] == ([True] if name else [])
 
