@@ -1,7 +1,6 @@
 """Shared fixtures, and the isolation of tests: each test ends, and fails if it leaves something behind."""
 
 import asyncio
-import contextlib
 import faulthandler
 import functools
 import gc
@@ -18,7 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 # The simulators and the state machines that child processes share keep their plain assertions.
@@ -100,17 +98,6 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
         return (yield)
     finally:
         faulthandler.cancel_dump_traceback_later()
-        _close_spare_loop()
-
-
-def _close_spare_loop() -> None:
-    """Before version 1, pytest-asyncio leaves an open event loop after each test. The next `asyncio.run` would drop
-    it with a `ResourceWarning`."""
-    if pytest_asyncio.__version__.startswith("0."):
-        with contextlib.suppress(RuntimeError):  # there is none
-            loop = asyncio.get_event_loop_policy().get_event_loop()
-            asyncio.set_event_loop(None)
-            loop.close()
 
 
 # ---- what a test leaves behind ---------------------------------------------------------------------------------------------------------
