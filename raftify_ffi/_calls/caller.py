@@ -24,7 +24,7 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, Status, not_joined
 from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
-from .._replicated.api.classes import Method, Query
+from .._replicated.definition.methods import Method, Query
 from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .calls import Path

@@ -8,23 +8,17 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, plain_copy
-from .._replicated.api.classes import (
-    Command,
-    Interface,
-    Method,
-    PartMethod,
-    ResolvedPath,
-    Signature,
-    interface_of,
-    query_at,
-    refused,
-    signature_of,
-    unchecked_fields,
-    wrong_call,
-)
+from .._replicated.definition.description import query_at
+from .._replicated.definition.interface import Interface
+from .._replicated.definition.methods import Command, Method
+from .._replicated.definition.part_paths import PartMethod, ResolvedPath
+from .._replicated.definition.replicated import interface_of, signature_of
+from .._replicated.definition.signature import Signature, wrong_call
 from .._replicated.formats import NEWEST_FORMAT
+from .._replicated.versions.history import refused
+from .._replicated.versions.result_fields import unchecked_fields
 from .._util.numpy_numbers import encode_numpy
-lazy from .._replicated.api.nodes import Machine
+lazy from .._replicated.machine.machine import Machine
 
 #: The maximum number of characters of a path to quote in a message.
 _MAX_PATH_CHARS: Final = 200

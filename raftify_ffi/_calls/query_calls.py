@@ -10,17 +10,11 @@ from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.call_format import expecting
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
-from .._replicated.api.classes import (
-    Command,
-    Query,
-    Signature,
-    check_no_defaults,
-    interface_of,
-    result_reader,
-    signature_of,
-    unchecked_fields,
-    versions_of,
-)
+from .._replicated.definition.methods import Command, Query
+from .._replicated.definition.replicated import interface_of, signature_of, versions_of
+from .._replicated.definition.signature import Signature
+from .._replicated.versions.result_fields import unchecked_fields
+from .._replicated.versions.results import check_no_defaults, result_reader
 from .calls import Path, beginning_of, check_migrated_arguments
 
 

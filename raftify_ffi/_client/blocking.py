@@ -25,7 +25,7 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.api.classes import Method, Query
+from .._replicated.definition.methods import Method, Query
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads

@@ -43,7 +43,7 @@ from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._model.url import ClusterUrl, cluster_of
 from .._model.watch import Watch
-from .._replicated.api.classes import Method, Query
+from .._replicated.definition.methods import Method, Query
 from .._telemetry.tracing import trace_proposals
 from .client_caller import ClientCaller
 

@@ -12,7 +12,7 @@ from .._model.members import MemberChanges
 from .._model.status import SnapshotInfo
 from .._model.store import Buffer
 from .._model.watch import Watch
-from .._replicated.api.classes import Method
+from .._replicated.definition.methods import Method
 
 
 class Endpoint(Cluster, Protocol):

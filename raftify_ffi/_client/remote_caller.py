@@ -18,18 +18,10 @@ from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_co
 from .._ffi.timeouts import Timeout
 from .._model.credentials import Credentials
 from .._model.watch import Plain
-from .._replicated.api.classes import (
-    LIBRARY,
-    Command,
-    Description,
-    Interface,
-    Method,
-    Query,
-    describe_method,
-    interface_of,
-    signature_of,
-    versions_of,
-)
+from .._replicated.definition.description import Description, describe_method
+from .._replicated.definition.interface import LIBRARY, Interface
+from .._replicated.definition.methods import Command, Method, Query
+from .._replicated.definition.replicated import interface_of, signature_of, versions_of
 from .repeat import Repeat, Repeater, Schedule
 
 #: The delay before a retry while the cluster is being bootstrapped.

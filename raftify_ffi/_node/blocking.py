@@ -23,7 +23,7 @@ from .._model.native_config import checked
 from .._model.status import Status
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.api.classes import RUNNING
+from .._replicated.context import RUNNING
 from .blocking_leadership import BlockingLeadership
 from .join import ClusterJoin
 from .probes import not_ready

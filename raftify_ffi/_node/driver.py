@@ -15,7 +15,7 @@ from .._model.reentrancy import refuse_inside_store
 from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.api.classes import Replicated
+from .._replicated.definition.replicated import Replicated
 from .byte_services import ByteServices
 from .node_caller import NodeCaller
 from .services import NodeAccess, StoreServices

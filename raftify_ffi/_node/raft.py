@@ -40,7 +40,7 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig
 from .._model.watch import Watch
-from .._replicated.api.classes import Method, Query
+from .._replicated.definition.methods import Method, Query
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation

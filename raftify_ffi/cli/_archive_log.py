@@ -10,7 +10,8 @@ import click
 from .._archive.catalog import Catalog, Extent
 from .._archive.layout import Chunk
 from .._model.store_kind import SQL_STORE
-from .._replicated.api.stored import changes_of, shown
+from .._replicated.datastore.display import changes_of
+from .._replicated.snapshot.display import shown
 from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage

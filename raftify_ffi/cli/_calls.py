@@ -17,14 +17,10 @@ from msgspec import inspect, json, msgpack
 from .._errors import ApplyError, InvalidArgument, Refused
 from .._model.call_format import NOTE_KEY
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.api.classes import (
-    Description,
-    MethodDescription,
-    ParameterDescription,
-    fill,
-    type_of,
-)
-from .._replicated.api.patterns import check_slow_patterns
+from .._replicated.codec.additions import fill
+from .._replicated.codec.patterns import check_slow_patterns
+from .._replicated.codec.type_text import type_of
+from .._replicated.definition.description import Description, MethodDescription, ParameterDescription
 from .._util.escape import escape_json
 from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, InvalidUsage, one_line

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from .._errors import RaftError
-from .._replicated.api.inspection import (
+from .._replicated.inspection.json_text import json_line
+from .._replicated.inspection.logged_entries import (
     Fields,
     changes_as_json,
     datastore_entry,
     fields_after,
     fields_in_state,
-    json_line,
 )
 from ._table_output import row_name
 lazy from .._bridge.recording import recorded

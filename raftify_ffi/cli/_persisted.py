@@ -10,8 +10,8 @@ from typing import Any
 import click
 
 from .._legacy.deserializers import get_deserializer
-from .._replicated.api.stored import changes_of
-from .._replicated.api.stored import shown as objects_entry
+from .._replicated.datastore.display import changes_of
+from .._replicated.snapshot.display import shown as objects_entry
 from . import _arguments, _decode, _options, _render
 from ._exit import CliError, InvalidUsage
 lazy from .._ffi.offline import inspect

@@ -11,7 +11,8 @@ import click
 lazy from rich import cells
 lazy from rich.text import Text
 
-from .._replicated.api.inspection import StoredField, json_line
+from .._replicated.inspection.json_text import json_line
+from .._replicated.inspection.stored_field import StoredField
 from .._util.models import UNSET_KEY
 from . import _render
 

@@ -11,8 +11,11 @@ from typing import Any, Final, NamedTuple
 
 from .._bridge.recording import recorded
 from .._ffi.offline import extract_state
-from .._replicated.api.admin import IndexInfo, Listing, Page, TableAdmin
-from .._replicated.api.inspection import RecordedState, Row, StoredField, StoredState, recorded_state
+from .._replicated.admin.calls import IndexInfo, Listing, Page
+from .._replicated.admin.client import TableAdmin
+from .._replicated.inspection.recorded_state import RecordedState, recorded_state
+from .._replicated.inspection.stored_field import Row, StoredField
+from .._replicated.inspection.stored_state import StoredState
 from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _node_backups, _persisted, _progress, _render, _table_arguments
 from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe

@@ -8,17 +8,12 @@ from typing import Any, Final
 
 import click
 
-from .._replicated.api.admin import IndexInfo, RowChange
-from .._replicated.api.inspection import (
-    InvalidValue,
-    JsonForm,
-    Row,
-    StoredField,
-    at,
-    end_of_prefix,
-    json_form,
-    json_line,
-)
+from .._replicated.admin.calls import IndexInfo
+from .._replicated.datastore.repairs import RowChange
+from .._replicated.inspection.json_form import JsonForm, json_form
+from .._replicated.inspection.json_text import InvalidValue, at, json_line
+from .._replicated.inspection.stored_field import Row, StoredField
+from .._replicated.table.byte_table import end_of_prefix
 from . import _arguments, _options, _paging, _progress, _render, _table_arguments, _table_output, _table_sources
 from ._exit import CliError, InvalidUsage
 from ._table_arguments import TableCommand, as_word, typed

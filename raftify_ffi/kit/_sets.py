@@ -9,20 +9,13 @@ from typing import Annotated, Any, ClassVar, Final
 from .. import ProposalTooLarge, Replicated, command, query
 from .._client.blocking_watch import BlockingWatch
 from .._errors import InvalidArgument
-from .._replicated.api.classes import MAX_COMMAND_ITEMS
-from .._replicated.api.parts import (
-    Added,
-    GroupedTable,
-    Removed,
-    StoredGroups,
-    costs,
-    entry_size,
-    group_overhead,
-    in_order,
-    lost_in,
-    pieces,
-    reserve_result,
-)
+from .._replicated.definition.arguments import MAX_COMMAND_ITEMS
+from .._replicated.definition.costs import costs, reserve_result
+from .._replicated.definition.format_markers import Added, Removed
+from .._replicated.restored import lost_in
+from .._replicated.table.byte_table import entry_size
+from .._replicated.table.field import pieces
+from .._replicated.table.ordered import GroupedTable, StoredGroups, group_overhead, in_order
 from ._common.declaration import kit_part
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length

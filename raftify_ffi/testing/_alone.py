@@ -14,9 +14,11 @@ from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
 from .._model.prepare import PrepareBatch, Proposal
 from .._model.store import Applied, placed
-from .._replicated.api.classes import Replicated, ResolvedPath, signature_of
-from .._replicated.api.datastores import Rejection, new_machine
-from .._replicated.api.nodes import inactive_fields
+from .._replicated.datastore.batch import Rejection
+from .._replicated.datastore.machine import new_machine
+from .._replicated.definition.part_paths import ResolvedPath
+from .._replicated.definition.replicated import Replicated, signature_of
+from .._replicated.machine.inactive_fields import inactive_fields
 from ._states import State, snapshot_of, state_of_object
 
 

@@ -11,9 +11,9 @@ from .. import Datastore, Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
-from .._replicated.api.classes import interface_of
-from .._replicated.api.datastores import new_machine
-from .._replicated.api.nodes import Benefit, with_hint
+from .._replicated.datastore.machine import new_machine
+from .._replicated.definition.datastore_hints import Benefit, with_hint
+from .._replicated.definition.replicated import interface_of
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference

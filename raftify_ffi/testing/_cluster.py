@@ -32,7 +32,7 @@ from .._model.config import Config, credentials_of
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.api.classes import Method
+from .._replicated.definition.methods import Method
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links

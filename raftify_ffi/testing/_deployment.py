@@ -8,14 +8,11 @@ import msgspec
 from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._errors import WrongDirectory
-from .._replicated.api.datastores import (
-    DatastoreMachine,
-    as_recorded,
-    merge,
-    misspelled_entries,
-    short_advice,
-    stored_schema,
-)
+from .._replicated.datastore.advice import short_advice
+from .._replicated.datastore.machine import DatastoreMachine
+from .._replicated.datastore.merging import as_recorded, merge
+from .._replicated.datastore.retired import misspelled_entries
+from .._replicated.datastore.stored_schemas import stored_schema
 from ._describe import Described
 
 _MAX_LISTED_ROWS: Final = 5

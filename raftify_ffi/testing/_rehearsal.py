@@ -16,8 +16,9 @@ from .._bridge.recording import Recording, recorded, recorded_backup
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
-from .._replicated.api.nodes import Change
-from .._replicated.api.stored import changes_of, shown
+from .._replicated.datastore.display import changes_of
+from .._replicated.snapshot.display import shown
+from .._replicated.versions.schema import Change
 from ._deployment import Deployment, compare_releases
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process

@@ -14,7 +14,7 @@ from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from .._errors import Refused
-from .._replicated.api.datastores import DatastoreMachine
+from .._replicated.datastore.machine import DatastoreMachine
 from ._alone import Alone
 from ._crashes import Crashes
 from ._deployment import Deployment, check_data, check_directory

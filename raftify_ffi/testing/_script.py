@@ -9,7 +9,9 @@ from .. import Query, Replicated
 from .._calls.calls import Path, beginning_of
 from .._errors import InvalidArgument
 from .._model.store import contiguous_bytes
-from .._replicated.api.classes import Command, Interface, Method, interface_of, signature_of
+from .._replicated.definition.interface import Interface
+from .._replicated.definition.methods import Command, Method
+from .._replicated.definition.replicated import interface_of, signature_of
 from .._replicated.formats import NEWEST_FORMAT, prefix_for
 
 

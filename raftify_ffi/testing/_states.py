@@ -10,9 +10,10 @@ from typing import Any, Final
 import msgspec
 
 from .. import Replicated
-from .._replicated.api.classes import RESERVED_ATTRIBUTE
-from .._replicated.api.datastores import DatastoreMachine, stored_values
-from .._replicated.api.parts import TableBacked
+from .._replicated.codec.table_types import TableBacked
+from .._replicated.context import RESERVED_ATTRIBUTE
+from .._replicated.datastore.digests import stored_values
+from .._replicated.datastore.machine import DatastoreMachine
 from .._util.models import is_model
 lazy from .._model.store_interface import Store
 

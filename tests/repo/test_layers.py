@@ -75,7 +75,6 @@ REPLICATED_LAYERS = [
     ["machine"],
     ["datastore"],
     ["admin", "inspection"],
-    ["api"],
 ]
 INNER_HEIGHTS = {
     package: {name: height for height, names in enumerate(layers) for name in names}
@@ -164,31 +163,6 @@ def test_replicated_and_its_checks_have_no_import_circles():
     TopologicalSorter(graph).prepare()  # a CycleError names the files
 
 
-def imports_from_replicated():
-    """Yields what other packages import.
-
-    The public names are exempt, so that each loads only its own module. So are the checks, which inspect a class.
-    """
-    for layer in sorted(HEIGHT.keys() - {"__init__", "_replicated", "_checks"}):
-        for file in files_of(layer):
-            yield from ((file, target[1:]) for target in imports_of(file) if target[0] == "_replicated")
-
-
-def test_other_packages_import_replicated_through_its_entry_points():
-    direct = [
-        f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
-        for file, target in imports_from_replicated()
-        if target[:1] not in (["api"], ["formats"])
-    ]
-    assert direct == [], "export the name from a module in raftify_ffi/_replicated/api, and import it from there"
-
-
-def test_the_entry_points_of_replicated_export_only_what_is_used():
-    exported = {(file.stem, target[-1]) for file in files_of("_replicated/api") for target in imports_of(file)}
-    used = {tuple(target[1:]) for _, target in imports_from_replicated() if target[:1] == ["api"]}
-    assert exported == used
-
-
 def test_only_the_driver_imports_what_a_node_does_for_a_class():
     users = [
         file.relative_to(PACKAGE).as_posix()
@@ -200,7 +174,7 @@ def test_only_the_driver_imports_what_a_node_does_for_a_class():
 
 
 #: The modules and the names that tell the kinds of stores apart.
-KIND_MODULES = ("_apply.byte_store.", "_checks.", "_replicated.api.nodes.")
+KIND_MODULES = ("_apply.byte_store.", "_checks.", "_replicated.machine.")
 KIND_IMPORTS = {"BYTE_STORE", "CLASS_PREFIX", "KIT_STORE", "SQL_STORE", "Replicated", "Timed"}
 KIND_ATTRIBUTES = {"is_sql", "machine", "_machine", "original"}
 

@@ -12,10 +12,11 @@ from ..._errors import OTHER_RELEASE, ApplyError, LeadershipLost, RaftError, Ref
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
 from ..._model.task_reports import TaskReports
-from ..._replicated.api.classes import Command, signature_of
-from ..._replicated.api.nodes import Machine
-from ..._replicated.api.parts import MAX_ALARMS_PER_COMMAND, Timed, timed_at
+from ..._replicated.definition.methods import Command
+from ..._replicated.definition.replicated import signature_of
 from ..._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
+from ..._replicated.machine.machine import Machine
+from ..._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from ..leadership import CANNOT_LEAD, Member
 from .unreported_time import PartPath, Report, UnreportedTime, has_fresh_alarms, time_left
 

@@ -37,8 +37,10 @@ from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
 from ..._model.config import Config, DefaultPolicy
-from ..._replicated.api.classes import Interface
-from ..._replicated.api.nodes import Benefit, CodeChecks, Machine, with_hint
+from ..._replicated.definition.datastore_hints import Benefit, with_hint
+from ..._replicated.definition.interface import Interface
+from ..._replicated.machine.code_checks import CodeChecks
+from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .development_advice import with_development_advice

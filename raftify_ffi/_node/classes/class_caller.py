@@ -22,19 +22,15 @@ from ..._ffi.node import NativeNode
 from ..._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
 from ..._model.config import Config
 from ..._model.reentrancy import inside_store, refuse_inside_store
-from ..._replicated.api.classes import (
-    Command,
-    Interface,
-    Method,
-    PartMethod,
-    Query,
-    Signature,
-    check_older_caller,
-    query_at,
-    refused,
-    result_reader,
-)
-from ..._replicated.api.nodes import Machine, answer_local_query
+from ..._replicated.definition.description import query_at
+from ..._replicated.definition.interface import Interface
+from ..._replicated.definition.methods import Command, Method, Query
+from ..._replicated.definition.part_paths import PartMethod
+from ..._replicated.definition.signature import Signature
+from ..._replicated.machine.machine import Machine
+from ..._replicated.machine.queries import answer_local_query
+from ..._replicated.versions.history import refused
+from ..._replicated.versions.results import check_older_caller, result_reader
 from ..node_caller import NodeCaller
 from ..read import Read
 from ..running import RunningNode

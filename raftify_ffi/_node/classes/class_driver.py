@@ -2,8 +2,8 @@
 
 from ..._errors import InvalidConfig
 from ..._model.config import Config
-from ..._replicated.api.classes import Replicated
-from ..._replicated.api.nodes import Machine
+from ..._replicated.definition.replicated import Replicated
+from ..._replicated.machine.machine import Machine
 from ..driver import StoreDriver
 from ..services import NodeAccess
 from .class_caller import ClassCaller

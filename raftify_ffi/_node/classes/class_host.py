@@ -9,11 +9,12 @@ from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.api.nodes import LoggedActivation, Machine, MachineHost
+from ..._replicated.machine.host import LoggedActivation, MachineHost
+from ..._replicated.machine.machine import Machine
 from ..running import RunningNode
 from ..store_reports import StoreReports
 from .release_checks import ReleaseChecks
-lazy from ..._replicated.api.datastores import answer_admin_query
+lazy from ..._replicated.admin.reads import answer_admin_query
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 

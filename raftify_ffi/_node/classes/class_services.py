@@ -8,8 +8,9 @@ from ..._apply.applier import Applier
 from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
 from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
-from ..._replicated.api.classes import RUNNING
-from ..._replicated.api.nodes import Machine, release_sources
+from ..._replicated.context import RUNNING
+from ..._replicated.machine.machine import Machine
+from ..._replicated.versions.sources import release_sources
 from ..final_snapshot import take_final_snapshot
 from ..leadership import Member
 from ..node_caller import NodeCaller

@@ -1,6 +1,6 @@
 """What a node uses for a datastore."""
 
-from ..._replicated.api.datastores import DatastoreMachine
+from ..._replicated.datastore.machine import DatastoreMachine
 from ..services import NodeAccess
 from .class_driver import ClassDriver
 from .datastore_services import DatastoreServices

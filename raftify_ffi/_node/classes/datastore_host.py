@@ -4,7 +4,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ..._errors import RaftError
-from ..._replicated.api.datastores import StoredSchema
+from ..._replicated.datastore.stored_schemas import StoredSchema
 from .class_host import ClassHost
 from .schema_file import save_schema
 

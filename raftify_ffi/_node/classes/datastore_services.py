@@ -12,7 +12,7 @@ from typing import Final
 from ..._bridge.stored_version import StoredVersion, stored_version
 from ..._errors import RaftError, StorageError, WrongDirectory, plain_copy
 from ..._ffi.offline import inspect
-from ..._replicated.api.datastores import DatastoreMachine
+from ..._replicated.datastore.machine import DatastoreMachine
 from ..._util.threads import in_thread
 from ..leadership import Member
 from ..node_caller import NodeCaller

@@ -8,7 +8,7 @@ from ..._errors import LeadershipLost, RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
 from ..._model.task_reports import TaskReports
-from ..._replicated.api.nodes import Machine
+from ..._replicated.machine.machine import Machine
 from ..leadership import CANNOT_LEAD, Member
 from .alarm_clock import internal_call
 

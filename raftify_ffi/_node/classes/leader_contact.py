@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ..._model.events import Event, EventStream, LeaderChanged, MemberReachable, MembersChanged
 from ..._model.status import Status
-from ..._replicated.api.nodes import Machine
+from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .unreported_time import FILE_NAME, UnreportedTime, load_measurements, save_measurements

@@ -8,7 +8,7 @@ from pathlib import Path
 from ..._checks.mistakes.findings import Findings
 from ..._errors import WrongDirectory
 from ..._model.config import Config
-from ..._replicated.api.nodes import Machine
+from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .changed_code import POLL_INTERVAL_S, CodeWatch, open_code_watch

@@ -27,7 +27,8 @@ from ..._errors import RaftError, StorageError, WrongDirectory
 from ..._ffi.offline import inspect
 from ..._model.digests import StateDigest
 from ..._model.reentrancy import enter_store
-from ..._replicated.api.nodes import Machine, ReplayChecks
+from ..._replicated.machine.checkpoints import ReplayChecks
+from ..._replicated.machine.machine import Machine
 from ..._util.allocator import release_free_memory
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread

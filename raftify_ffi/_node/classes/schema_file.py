@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from msgspec import msgpack
 
-from ..._replicated.api.datastores import StoredSchema
+from ..._replicated.datastore.stored_schemas import StoredSchema
 
 FILE_NAME: Final = "schema.bin"
 _CHECKSUM_BYTES: Final = 4

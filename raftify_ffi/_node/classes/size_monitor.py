@@ -6,7 +6,8 @@ from typing import Final
 
 from ..._ffi.logs import NodeLog
 from ..._model.quota import WARNING_FRACTION, quota_warning
-from ..._replicated.api.nodes import TIME_SHARE, Machine
+from ..._replicated.machine.machine import Machine
+from ..._replicated.size.estimate import TIME_SHARE
 from ..running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.

@@ -15,8 +15,8 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from ..._replicated.api.nodes import Machine
-from ..._replicated.api.parts import Timed, timed_at
+from ..._replicated.machine.machine import Machine
+from ..._replicated.timed import Timed, timed_at
 
 FILE_NAME: Final = "alarms.json"
 

@@ -17,7 +17,7 @@ from functools import cache, lru_cache, partial
 from typing import Any, Final
 
 from ..._model.store import Applied
-from ..._replicated.api.classes import EntryRandom
+from ..._replicated.random import EntryRandom
 from .regexp import regexp
 
 #: The date functions, with the positions of their time arguments. An omitted time defaults to now.

@@ -8,7 +8,7 @@ from typing import Any, Final
 from ..._calls.caller import Caller
 from ..._errors import ConnectionFailed, RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
-from ..._replicated.api.classes import Command, Method
+from ..._replicated.definition.methods import Command, Method
 from ..._util.backoff import Backoff
 
 OLDER_RELEASE: Final = "raftify.older_release"

@@ -15,7 +15,7 @@ from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, remaining
 from ..._model.watch import Question, Watch
-from ..._replicated.api.classes import Method, Query
+from ..._replicated.definition.methods import Method, Query
 from .breaker import CircuitBreaker
 from .heartbeats import send_heartbeat
 from .library_format import missing_format, wait_for_format

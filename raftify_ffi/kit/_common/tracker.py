@@ -9,8 +9,8 @@ from typing import Any
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.api.classes import Query
-from ..._replicated.api.parts import StateId, split_result, wrap_query
+from ..._replicated.definition.methods import Query
+from ..._replicated.definition.state_id import StateId, split_result, wrap_query
 from .part import PartProxy
 
 

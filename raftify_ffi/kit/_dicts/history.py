@@ -9,8 +9,8 @@ from bisect import bisect_right
 from typing import Final, NamedTuple, Protocol
 
 from ..._capacity.ledger import text_size
-from ..._replicated.api.classes import Moment
-from ..._replicated.api.parts import reserve_result
+from ..._replicated.context import Moment
+from ..._replicated.definition.costs import reserve_result
 from ..._replicated.formats import CHECKPOINT_FORMAT, HISTORY_TEXT_FORMAT
 from .items import Items
 

@@ -16,28 +16,14 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Refused, Replicated
 from ..._capacity.ledger import Sizes
-from ..._replicated.api.parts import (
-    PIECE_ENTRIES,
-    Added,
-    ByteTable,
-    Derived,
-    GroupedTable,
-    Removed,
-    Step,
-    StoredGroups,
-    decode_float,
-    decode_text,
-    encode_float,
-    encode_item,
-    encode_text,
-    entry_size,
-    is_lost,
-    lost_in,
-    pieces,
-    read_only_dict,
-    reserve_result,
-    split_item,
-)
+from ..._replicated.definition.costs import reserve_result
+from ..._replicated.definition.format_markers import Added, Derived, Removed
+from ..._replicated.restored import is_lost, lost_in
+from ..._replicated.table.byte_table import ByteTable, entry_size
+from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
+from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
+from ..._replicated.table.ordered import GroupedTable, StoredGroups
+from ..._replicated.table.table_dict import read_only_dict
 from .._common.declaration import is_within_exemption
 from .._common.grouped_rows import GroupedRows
 from .._common.rows import pair

@@ -24,16 +24,10 @@ from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.api.classes import RUNNING, Moment, wrong_call
-from ..._replicated.api.parts import (
-    Added,
-    Derived,
-    added_in,
-    collect_result,
-    costs,
-    internal_in,
-    reserve_result,
-)
+from ..._replicated.context import RUNNING, Moment
+from ..._replicated.definition.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.format_markers import Added, Derived, added_in, internal_in
+from ..._replicated.definition.signature import wrong_call
 from ..._replicated.formats import (
     CHANGE_VERSION_FORMAT,
     INLINE_TTL_FORMAT,

@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Annotated, ClassVar, Final
 
 from ..._capacity.ledger import text_size
-from ..._replicated.api.parts import Added
+from ..._replicated.definition.format_markers import Added
 from ..._replicated.formats import JOB_TABLE_FORMAT
 from .._common.rows import CountedRows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed

@@ -12,7 +12,7 @@ from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout, remaining
 from ..._model.background import CLOSED, spawn
-from ..._replicated.api.classes import Method
+from ..._replicated.definition.methods import Method
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S

@@ -16,15 +16,8 @@ from ... import Refused, command, query
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import result_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.api.parts import (
-    Added,
-    added_in,
-    collect_result,
-    costs,
-    heartbeat,
-    internal_in,
-    reserve_result,
-)
+from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
+from ..._replicated.definition.format_markers import Added, added_in, internal_in
 from ..._replicated.formats import (
     BUSY_WORKER_COUNT_FORMAT,
     JOB_TTL_FORMAT,

@@ -17,8 +17,9 @@ from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
 from ..._capacity.ledger import Sizes, text_size
 from ..._capacity.plan import retained_for_quota
 from ..._legacy.format_1_messages import message_in
-from ..._replicated.api.classes import RUNNING
-from ..._replicated.api.parts import Added, Derived, added_in, collect_result, costs, internal_in, reserve_result
+from ..._replicated.context import RUNNING
+from ..._replicated.definition.costs import collect_result, costs, reserve_result
+from ..._replicated.definition.format_markers import Added, Derived, added_in, internal_in
 from ..._replicated.formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     MIN_TIMER_INTERVAL_FORMAT,

@@ -1,7 +1,7 @@
 """A `Replica` that looks for mistakes in its class, as a node does."""
 
 from raftify_ffi._checks.mistakes.finder import MistakeFinder
-from raftify_ffi._replicated.api.datastores import new_machine
+from raftify_ffi._replicated.datastore.machine import new_machine
 from raftify_ffi._replicated.machine.machine import Machine
 
 from .replica import Replica

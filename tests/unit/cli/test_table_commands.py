@@ -6,7 +6,7 @@ from decimal import Decimal
 
 import pytest
 
-from raftify_ffi._replicated.api.admin import TableAdmin
+from raftify_ffi._replicated.admin.client import TableAdmin
 from raftify_ffi._replicated.inspection.stored_field import StoredField
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import one_node
