@@ -8,6 +8,7 @@ import msgspec
 from msgspec import msgpack
 
 from .._errors import InvalidArgument, plain_copy
+from .._replicated.definition.class_rules import rules_of
 from .._replicated.definition.description import query_at
 from .._replicated.definition.interface import Interface
 from .._replicated.definition.methods import Command, Method
@@ -141,20 +142,10 @@ def check_method(method: object, of: str) -> None:
 
 
 def check_migrated_arguments(error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
-    """Raises `Refused` if the arguments of a datastore's method are rejected by the types from before its migration.
-
-    That is not the caller's mistake, and the activation ends it.
-    """
+    """Raises `Refused` if the arguments are rejected only because the caller's version is not active yet."""
     own = interface_of(owner_of(method))
-    older = getattr(active.cls, method.__name__, None)
-    if not (own.is_datastore and own.version > active.version and isinstance(older, Method)):
-        return
-    if signature_of(older).text != signature_of(method).text:
-        raise refused(
-            f"{method!r} cannot be called with these arguments while version {active.version} is active ({error}); once "
-            f"every member runs the new application, run: raftify_cli version set ADDR {active.version + 1}",
-            active.version,
-        ).of_the_library() from None
+    if own.version > active.version:
+        rules_of(own.cls).check_early_call(error, method, active)
 
 
 def with_active_version(error: InvalidArgument, interface: Interface, newest: int) -> InvalidArgument:

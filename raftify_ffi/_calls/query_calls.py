@@ -10,6 +10,7 @@ from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.call_format import expecting
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
+from .._replicated.definition.class_rules import rules_of
 from .._replicated.definition.methods import Command, Query
 from .._replicated.definition.replicated import interface_of, signature_of, versions_of
 from .._replicated.definition.signature import Signature
@@ -67,8 +68,6 @@ class Called:
         try:
             self.write()  # raises for invalid arguments before anything is sent
         except Refused:
-            if not self._newest.is_datastore:
-                raise
             self._version = self._newest.version  # it may have been activated since
             self.write()
 
@@ -105,8 +104,9 @@ class Called:
         signature = self._signature()
         decode = result_reader(self._method, signature, self._version)
         is_outdated = self._version > self._newest.version
-        # Within one version, the decoder of a datastore's result checks for renames itself.
-        checks_renames = is_outdated or not self._interfaces.get(self._version, self._newest).is_datastore
+        # Within one version, a decoder that converts results checks for renames itself.
+        rules = rules_of(self._interfaces.get(self._version, self._newest).cls)
+        checks_renames = is_outdated or not rules.converts_calls
         return _read(signature, decode, answer, checks_renames=checks_renames, is_outdated=is_outdated)
 
     def asks_again(self, error: Refused) -> bool:

@@ -127,7 +127,7 @@ class RemoteCaller(Caller):
         theirs = msgpack.decode(answer, type=Description)
         if owner_of(method).__raftify__.name not in theirs.bases:
             return None
-        if theirs.is_datastore:  # its leader compares the call with its own release
+        if theirs.converts_calls:  # its leader compares the call with its own release
             return self._keep(guessed_route(method, signature_of(method), theirs.cls, theirs.version, path))
         if all(one.name != method.name for one in theirs.methods):
             raise _wrong_call(f"{theirs.cls} has no command {method.name!r}") from None

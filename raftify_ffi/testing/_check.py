@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
-from .. import Datastore, Replicated
+from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
 from .._errors import InvalidArgument
 from .._replicated.datastore.machine import new_machine
+from .._replicated.definition.class_rules import ReplayedCode, replayed_code
 from .._replicated.definition.datastore_hints import Benefit, with_hint
 from .._replicated.definition.replicated import interface_of
 from ._process import ENVIRONMENTS, Process
@@ -80,7 +81,7 @@ def check(store: Callable[[], Any], commands: Iterable[Any]) -> None:
         mistakes += finder.findings.texts()
     else:
         inspect_store(one)
-    must_be_deterministic = not isinstance(one, Datastore)
+    must_be_deterministic = not isinstance(one, Replicated) or ReplayedCode.COMMANDS in replayed_code(type(one))
     environments = ENVIRONMENTS if must_be_deterministic else ENVIRONMENTS[:1]
     with ExitStack() as stack:
         processes = [stack.enter_context(Process(setup, environment)) for environment in environments]

@@ -4,6 +4,7 @@ from typing import Any
 
 from ..._errors import WrongDirectory
 from ..._model.config import DOWNTIME_PREFIX
+from ..._replicated.definition.class_rules import ReplayedCode, replayed_code
 from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import Interface
 from ..._replicated.versions.schema import Change, listed
@@ -120,7 +121,7 @@ def check_row_defaults(pair: Pair, interface: Interface, head: dict[str, Any]) -
 
     Only a snapshot whose header lacks `row_defaults` is affected.
     """
-    if interface.is_datastore:  # its schema records them
+    if ReplayedCode.DEFAULTS not in replayed_code(interface.cls):
         return
     declared = Verdict.UNMARKED if pair.is_automatic_switch else pair.verdict_without_marker
     if not head["index"] or pair.action(Occasion.ROW_DEFAULT, declared) is Action.ALLOW:

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from typing import Any
 
 from ..._apply.faults import is_node_fault
-from ..._util.blame import blame_row
 from ..codec.defaults import is_constant_factory
 from ..codec.stepwise import Convert, Steps, Stepwise, convert_entries, converted
 from ..codec.validation import contents
 from ..codec.widening import of_same_length, to_dict, unchanged, widening
 from ..context import RUNNING
 from ..formats import NEWEST_FORMAT
+from ..table.changes import Changes
 from ..table.field import TableType, pieces
 from ..table.typed import Table
 from .layout import Layout, Part, needs_no_arguments
@@ -29,7 +29,7 @@ class CarryOver:
     def __init__(self, old: Layout, new: Layout, cls: type[Any], *, has_upgrade: bool = False) -> None:
         self._old = old
         self._new = new
-        self._is_datastore = cls.__raftify_rules__.is_datastore
+        self._changes: type[Changes] = cls.__raftify_rules__.migration_changes
         #: The attributes that get the old value of the same name, and those that get a default.
         self.carried: dict[str, Convert] = {}
         self.defaults: dict[str, Callable[[], Any]] = {}
@@ -59,7 +59,7 @@ class CarryOver:
         annotation = old.fields[source].annotation
         convert = widening(annotation, new.fields[name].annotation)
         if convert is not None and name in new.tables:
-            return _to_table(old.tables.get(source), annotation, new.tables[name], self._is_datastore)
+            return _to_table(old.tables.get(source), annotation, new.tables[name], self._changes)
         if convert is not None and source in old.tables:
             return to_dict(unchanged, unchanged) if convert is unchanged else convert
         return convert
@@ -131,7 +131,7 @@ def _default_of(cls: type[Any], layout: Layout, name: str) -> Callable[[], Any] 
     return typing.cast("Any", field.default_factory) if is_constant_factory(field.default_factory) else None
 
 
-def _to_table(old: TableType | None, old_annotation: Any, new: TableType, blames_rows: bool) -> Convert | None:
+def _to_table(old: TableType | None, old_annotation: Any, new: TableType, changes: type[Changes]) -> Convert | None:
     if old is not None and new.reads_values_of(old):
         return new.convert
     if typing.get_origin(old_annotation) is not dict:
@@ -146,13 +146,13 @@ def _to_table(old: TableType | None, old_annotation: Any, new: TableType, blames
             return of_same_length(rows, (yield from convert_entries(key, value, rows, new.new())))
         if new.keeps_rows_of(rows.declared):
             return new.convert(rows)
-        return (yield from _converted_rows(rows, rows.declared, value, new, blames_rows))
+        return (yield from _converted_rows(rows, rows.declared, value, new, changes))
 
     return Stepwise(steps)
 
 
 def _converted_rows(
-    rows: Table[Any, Any], old: TableType, convert: Convert, new: TableType, blames_rows: bool
+    rows: Table[Any, Any], old: TableType, convert: Convert, new: TableType, changes: type[Changes]
 ) -> Steps:
     """The keys keep their encoding and their order, so the rows can be appended."""
     table = new.new()
@@ -161,8 +161,7 @@ def _converted_rows(
             try:
                 piece[key] = new.encode(convert(old.decode(data)))
             except Exception as error:
-                if blames_rows:
-                    blame_row(old.where + rows.label(key), error)
+                changes.note_failed_row(rows, key, error)
                 raise
             yield
         table.load(piece)

@@ -33,9 +33,11 @@ class Benefit(enum.Enum):
 def with_hint(text: str, benefit: Benefit, newest: Interface) -> str:
     """Adds the sentence if the class could be a datastore. Mutable fields are no obstacle, because they can become tables."""
     has_table_subclass = any(table.cls is not Table for table in newest.layout.tables.values())
-    if newest.is_datastore or has_parts(newest.layout) or has_table_subclass or derives_from_kit_class(newest.cls):
+    if has_parts(newest.layout) or has_table_subclass or derives_from_kit_class(newest.cls):
         return text
-    return f"{text}. {benefit.hint}"
+
+    hint = newest.cls.__raftify_rules__.datastore_hint(benefit)
+    return f"{text}. {hint}" if hint else text
 
 
 def derives_from_kit_class(cls: type[Any]) -> bool:

@@ -70,8 +70,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     zone_format: int = 0
     #: Whether it removes a field with times, or turns it into a table. Only then does an older member prevent it.
     replaces_times: bool = False
-    #: Whether the nodes fill in the arguments and fields that a call omits.
-    is_datastore: bool = msgspec.field(name="datastore", default=False)
+    #: Whether the nodes fill in the arguments and fields that a call omits (`ClassRules.converts_calls`).
+    converts_calls: bool = msgspec.field(name="datastore", default=False)
 
 
 def base_names(cls: type[Any]) -> list[str]:
@@ -117,7 +117,9 @@ def description_of(interface: Interface) -> Description:
     """Describes one version. A node also sends this in reply to the `interface` query."""
     commands = _public_commands(interface.layout, interface, "")
     methods, bases = _methods(commands, queries_of(interface)), base_names(interface.cls)
-    return Description(interface.name, interface.version, methods, bases, is_datastore=interface.is_datastore)
+    description = Description(interface.name, interface.version, methods, bases)
+    description.converts_calls = interface.cls.__raftify_rules__.converts_calls
+    return description
 
 
 def description_of_part(interface: Interface, part: Part) -> Description:

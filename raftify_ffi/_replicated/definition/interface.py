@@ -42,7 +42,6 @@ class Interface:
         self.layout = layout
         self.format = format or NEWEST_FORMAT
         self.is_atomic = layout.is_atomic_in(version)
-        self.is_datastore: bool = cls.__raftify_rules__.is_datastore
         #: The names of the object's attributes.
         self.attributes = layout.attributes
         places = {one.name: one for one in rows(name, layout, self.format)}

@@ -21,7 +21,6 @@ from ..codec.coders import decoder
 from ..codec.compare import is_immutable
 from ..codec.generics import filled, home_of, open_parameters, types_given
 from ..codec.hints import enclosing_names, field_hints, method_hints
-from ..codec.records import FieldWrapper
 from ..codec.since import Since
 from ..codec.table_types import TableBacked
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment, MomentAlone, attributes_of
@@ -35,11 +34,11 @@ from .datastore_hints import Benefit, are_rejected_only_for_any, derives_from_ki
 from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
-from .layout import Layout, Marked, Part, needs_no_arguments, rows
+from .layout import Layout, Marked, Part, needs_no_arguments
 from .methods import ACTIVATION_VERSION, Command, Method
 from .signature import Signature, analyze_type_of
 from .transactions import Transactions, transactions_of
-from .upgrades import check_upgrade, lowest_version
+from .upgrades import check_upgrade, wrong_before
 
 #: Replaces `NOT_STATE_ADVICE` for an object that a command creates outside the state. It must not change.
 _ADVICE_IN_OUTCOMES: Final = "Keep what is not replicated state, such as a logger, at module level or in a ClassVar"
@@ -103,14 +102,15 @@ def _hinting(cls: type[Any], benefit: Benefit, applies: Callable[[], bool] = lam
         yield
     except TypeError as error:
         may_be_outcome = Signature.is_running()  # its text must not change
-        if not may_be_outcome and _could_be_datastore(cls) and applies():
-            error.args = (f"{error}. {benefit.hint}",)
+        hint = cls.__raftify_rules__.datastore_hint(benefit)
+        if hint and not may_be_outcome and _could_be_datastore(cls) and applies():
+            error.args = (f"{error}. {hint}",)
         raise
 
 
 def _could_be_datastore(cls: type[Any]) -> bool:
     """Reads only the annotations, because a rejected class has no layout."""
-    if cls.__raftify_rules__.is_datastore or derives_from_kit_class(cls):
+    if derives_from_kit_class(cls):
         return False
 
     with suppress(NameError, TypeError):
@@ -262,9 +262,7 @@ def _marks_alarm_handler(cls: type[Any]) -> bool:
 
 def _class_defaults(cls: type[Any], names: list[str]) -> dict[str, Any]:
     """Returns the immutable values that the class body gives these fields."""
-    values = {name: inspect.getattr_static(cls, name, dataclasses.MISSING) for name in names}
-    if cls.__raftify_rules__.is_datastore:  # a node may have wrapped the field of a base class
-        values = {name: value.replaced if isinstance(value, FieldWrapper) else value for name, value in values.items()}
+    values = {name: cls.__raftify_rules__.class_value(cls, name) for name in names}
     return {name: value for name, value in values.items() if is_immutable(value)}
 
 
@@ -296,11 +294,7 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
         return None
     if not issubclass(annotation, Replicated):
         return None
-    if annotation.__raftify_rules__.is_datastore:
-        raise TypeError(
-            f"{where}: {annotation.__name__} is a datastore, so it cannot be a part; move its fields and commands into "
-            "the enclosing class"
-        )
+    annotation.__raftify_rules__.check_part(where, annotation)
     layout, kind = layout_of(annotation), annotation.__name__
     declared = annotation.__raftify__
     if declared.version != 1 or declared.before is not None or declared.activate is not None:
@@ -371,25 +365,9 @@ def set_declared(part: Any, name: str, value: Any) -> None:
 
 def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     """Returns the interfaces of all versions that the class covers, oldest first."""
-    name, version, before = declared.name, declared.version, declared.before
     layout = _layout_of(cls)
-    parts = [one.layout for one in rows(name, layout, 1) if isinstance(one, Part)]
-    since = set(layout.since.values())
-    marks = {mark for part in parts for mark in part.since.values()} | set(layout.marks)
-    older = {} if before is None else dict(versions_of(before))
-    if cls.__raftify_rules__.is_datastore:  # its markers add no versions
-        return older | {version: Interface(cls, name, version, layout)}
-
-    # Raising a `changed=` may remove the only marker of a version.
-    changes = [marked[0] for one in (layout, *parts) for marked in one.changes.values() if marked]
-    first = max(older) + 2 if older else min(marks | since, default=version)
-    declared.gaps.update(set(range(first, max(changes, default=0))) - marks - since)
-    lowest = lowest_version(cls, version, max(older, default=0), since, marks | declared.gaps)
-    if before is not None and lowest != max(older) + 1:
-        raise TypeError(_wrong_before(cls, version, before))
-    for number in range(lowest, version + 1):
-        older[number] = Interface(cls, name, number, layout.at(number))
-    return older
+    older = {} if declared.before is None else versions_of(declared.before)
+    return older | cls.__raftify_rules__.own_versions(cls, layout, max(older, default=0))
 
 
 def _ours(cls: type[Any]) -> TypeError:
@@ -558,14 +536,6 @@ def _set_defaults(state: Any) -> None:
             moment.version = max([declared.version, *layout.marks])
 
 
-def _wrong_before(cls: type[Any], version: int, before: type[Any]) -> str:
-    old = before.__raftify__.version
-    return (
-        f"class {cls.__name__}(version={version}, before={before.__name__}): {before.__name__} has version {old}, "
-        f"so this class must have version {old + 1}, or mark what each later version added with `Since` or `since=`"
-    )
-
-
 def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
     kind = cls.__name__
     if not isinstance(before, type) or not issubclass(before, Replicated) or before is Replicated:
@@ -573,18 +543,9 @@ def _check_before(cls: type[Any], name: str, version: int, before: Any) -> None:
             f"class {kind}(before={before!r}): before must be the previous version's class, a subclass of Replicated"
         )
     old = before.__raftify__
-    if cls.__raftify_rules__.is_datastore and old.version + 1 != version:
-        raise TypeError(
-            f"class {kind}(version={version}, before={before.__name__}): {before.__name__} has version {old.version}; "
-            f"write version={old.version + 1}"
-        )
-    if before.__raftify_rules__.is_datastore and not cls.__raftify_rules__.is_datastore:
-        raise TypeError(
-            f"class {kind}(before={before.__name__}): a datastore cannot become a deterministic class; derive {kind} "
-            "from Datastore"
-        )
+    cls.__raftify_rules__.check_before(cls, version, before)
     if old.version >= version:
-        raise TypeError(_wrong_before(cls, version, before))
+        raise wrong_before(cls, version, before)
     if old.name != name:
         raise TypeError(
             f"class {kind}(before={before.__name__}): both classes must have the same name in the log, but the old "

@@ -20,7 +20,6 @@ from ..formats import EXACT_MODEL_FORMAT
 from ..table.changes import Changes, RowLimit
 from ..table.typed import Table
 from .layout import Layout
-from .traced_changes import TracedChanges
 
 #: This decides the outcomes of commands. Never change it, nor how rows are counted.
 COMMAND_LIMIT: Final = RowLimit(rows=250_000, size=128 << 20)
@@ -123,11 +122,11 @@ def run_unchecked[T](name: str, state: Any, call: Callable[[], T], *, is_migrati
     afterwards, and discards or restores the state after a failure.
     """
     outer = RUNNING.changes
-    kind = TracedChanges if is_migration and state.__raftify_rules__.is_datastore else Changes
+    kind: type[Changes] = state.__raftify_rules__.migration_changes if is_migration else Changes
     RUNNING.changes = changes = kind(f"{type(state).__name__}.{name}", state, {}, NO_LIMIT)
     changes.is_migration = is_migration
     try:
-        result = changes.run(call) if isinstance(changes, TracedChanges) else call()
+        result = changes.run(call)
         changes.commit(attributes_of(state))
     finally:
         RUNNING.changes = outer

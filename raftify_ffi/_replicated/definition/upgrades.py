@@ -35,6 +35,14 @@ def lowest_version(cls: type[Any], version: int, before: int, marked: set[int], 
     return lowest
 
 
+def wrong_before(cls: type[Any], version: int, before: type[Any]) -> TypeError:
+    old = before.__raftify__.version
+    return TypeError(
+        f"class {cls.__name__}(version={version}, before={before.__name__}): {before.__name__} has version {old}, "
+        f"so this class must have version {old + 1}, or mark what each later version added with `Since` or `since=`"
+    )
+
+
 def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interface) -> None:
     """Raises `TypeError` if the upgrade provides no value for a field of the new class, or if a part's command has
     changed its signature but kept its name.
@@ -55,7 +63,7 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
             )
     if has_upgrade(cls):
         return
-    if new.is_datastore and _may_have_been_edited(old, new):
+    if cls.__raftify_rules__.may_have_been_edited(old, new):
         return  # `activation_obstacles` blocks the activation, if that is still to come
     old_name = f"{before.__module__}.{before.__name__}" if before.__name__ == cls.__name__ else before.__name__
     had = old.described()["fields"]
@@ -67,13 +75,6 @@ def check_upgrade(cls: type[Any], before: type[Any], old: Interface, new: Interf
                 f"{cls.__name__}.{name} is {text}, but {was_there} {old_name}; define "
                 f"`def upgrade(self, old: {old_name}) -> None:`, and set `self.{name.partition('.')[0]}` in it"
             )
-
-
-def _may_have_been_edited(old: Interface, new: Interface) -> bool:
-    """Whether a datastore may differ from its `before=` class by edits that need only a restart once it is active."""
-    old_names = old.layout.attributes
-    has_only_additions = old_names <= new.layout.attributes and old_names.isdisjoint(carry_over_of(old, new).missing)
-    return has_only_additions or bool(new.cls.__raftify_retired__)
 
 
 def carry_over_of(old: Interface, new: Interface) -> CarryOver:

@@ -8,9 +8,10 @@ import msgspec
 from ..._errors import Refused
 from ..._model.call_format import EncodedCall, headroom_prefix, read_call, split_headroom
 from ..context import Moment
+from ..definition.class_rules import rules_of
 from ..definition.interface import Interface
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
-from ..definition.signature import Signature, other_release, wrong_call
+from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT, INTERNAL_CALL_FORMAT, INTERNAL_PREFIX
 from ..snapshot.chunks import ROW
 from ..versions.history import Versions
@@ -101,9 +102,7 @@ class Dispatcher:
             hint = f", which is the part {fields[0]}; call it with at(…)" if fields else ""
             return wrong_call(f"the state machine of this cluster is {name}, but the command is for {call.cls}{hint}")
         available = ", ".join(sorted(self._interface.commands)) or "none"
-        if self._interface.is_datastore:
-            return other_release(f"{name}.{call.name}", f"has no such command (it has: {available})")
-        return wrong_call(f"{name} has no command {call.name!r}; available commands: {available}")
+        return rules_of(self._interface.cls).unknown_command(name, call.name, available)
 
 
 def resolve(interface: Interface, path: bytes | msgspec.Raw) -> ResolvedPath:

@@ -13,11 +13,12 @@ from ..._capacity.object_sizes import query_memory
 from ..._errors import ApplyError, Refused, apply_error
 from ..._model.call_format import EncodedCall, read_call, split_expected
 from ..context import RUNNING
+from ..definition.class_rules import rules_of
 from ..definition.description import Description, base_names, description_of, description_of_part, queries_of, query_at
 from ..definition.interface import LIBRARY, Interface
 from ..definition.methods import Query
 from ..definition.part_paths import PartMethod
-from ..definition.signature import Signature, other_release, wrong_call
+from ..definition.signature import Signature, wrong_call
 from ..definition.state_id import result_prefix, unwrap_query
 from ..formats import ADMIN_PREFIX
 from ..versions.history import refused
@@ -164,7 +165,5 @@ def _signature(machine: MachineView, asked: EncodedCall) -> Signature:
         return mine  # an old version that this node no longer has; the types are still checked
     if mine is None and asked.version == in_force and not isinstance(getattr(interface.cls, asked.name, None), Query):
         have = ", ".join(queries_of(interface)) or "none"
-        if interface.is_datastore:
-            raise other_release(where, f"has no such query (it has: {have})")
-        raise wrong_call(f"{interface.name} has no query {asked.name!r} on this node; available queries: {have}")
+        raise rules_of(interface.cls).unknown_query(interface.name, asked.name, have)
     raise refused(f"{where} was called with version {asked.version}, but version {in_force} is active", in_force)

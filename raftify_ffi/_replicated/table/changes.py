@@ -125,6 +125,14 @@ class Changes:
         self._bytes_left = limit.size
         self._immutable_bytes = 0
 
+    def run[T](self, call: Callable[[], T]) -> T:
+        """Calls `__init__` or an activation's method."""
+        return call()
+
+    @staticmethod
+    def note_failed_row(table: TableBackedMapping[Any, Any], key: bytes, error: Exception) -> None:
+        """Called with the row at which a migration has failed. Its error is a logged outcome, so this adds nothing."""
+
     def begin_again(self, fields: dict[str, Any]) -> None:
         """Forgets the changes, which have been committed."""
         Changes.__init__(self, self.where, self.state, fields, self._limit)

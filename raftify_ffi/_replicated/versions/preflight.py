@@ -80,11 +80,8 @@ def _obstacles(old: Interface, new: Interface) -> Iterator[str]:
 
     assigned = _assignments(new)
     for name in carry_over_of(old, new).missing:
-        if not has_upgrade(new.cls) and new.is_datastore:
-            signature = f"def upgrade(self, old: {old.cls.__name__}) -> None:"
-            yield f"{kind}.{name} cannot be carried over; define `{signature}`, and assign `self.{name}` in it"
-        elif name not in assigned.possible:
-            yield f"{kind}.upgrade does not set {name}, which cannot be carried over; assign `self.{name}` in it"
+        if name not in assigned.possible:
+            yield new.cls.__raftify_rules__.unset_field_text(old, new, name)
     for name in sorted((assigned.certain & assigned.possible) - new.attributes):
         yield f"{kind}.upgrade sets the undeclared field {name}; add `{name}: <type>` to {kind}"
     if has_upgrade(new.cls) and not _takes_one_argument(new.cls.upgrade):

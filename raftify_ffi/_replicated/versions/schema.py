@@ -15,6 +15,7 @@ from ..._util.models import UNSET_KEY, is_model
 from ..codec.model_fields import fields_overriding_aliases
 from ..codec.type_syntax import Member, Named, Record, TypeSyntax, Value, parse_signature, parse_type
 from ..definition.alarm_handlers import marked_later
+from ..definition.class_rules import ReplayedCode, replayed_code
 from ..definition.interface import ALARM_HANDLER, Interface
 from .class_checks import Enums, enums_of, renumbered
 from .declarations import declarations_of, with_since
@@ -69,7 +70,7 @@ class Schema(msgspec.Struct):
 
 
 def schema_of(interface: Interface) -> Schema:
-    if interface.is_datastore:  # its state records its types, and its commands are free to change
+    if ReplayedCode.COMMANDS not in replayed_code(interface.cls):  # then its state records its types
         return Schema(interface.name, {}, {}, atomic=True)
 
     schema = msgspec.convert(interface.described(), type=Schema)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftify_ffi import Datastore
 from raftify_ffi._replicated.definition.replicated import interface_of
 from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
@@ -59,7 +60,7 @@ def test_a_warning_about_a_call(
 def test_a_rejected_class_that_is_a_valid_datastore(load: Load, edit: dict[str, str]) -> None:
     with pytest.raises(TypeError, match=HINT):
         load(DESK, edit)
-    assert interface_of(load(DESK, edit, {"(Replicated)": "(Datastore)"}).Desk).is_datastore
+    assert issubclass(interface_of(load(DESK, edit, {"(Replicated)": "(Datastore)"}).Desk).cls, Datastore)
 
     with pytest.raises(TypeError) as raised:
         load(DESK, edit, WITH_PART)

@@ -22,6 +22,7 @@ from ...._replicated.codec.added_values import types_within
 from ...._replicated.codec.annotations import kind_at
 from ...._replicated.codec.type_info import type_info
 from ...._replicated.codec.values import Codec
+from ...._replicated.definition.class_rules import ReplayedCode, replayed_code
 from ...._replicated.definition.interface import ALARM_HANDLER, Interface
 from ...._replicated.definition.layout import Field, Marked, Part
 from ...._replicated.definition.replicated import layout_of
@@ -75,9 +76,15 @@ class _Hasher:
         self._oldest = application.oldest
 
     def bodies(self) -> dict[str, Body]:
-        if self._interface.is_datastore:  # only its migration runs on every node
-            return dict(self._activations()) if self._interface.cls.__raftify__.before else {}
-        return dict([*self._commands(), *self._activations(), *self._defaults()])
+        replayed = replayed_code(self._interface.cls)
+        bodies: dict[str, Body] = {}
+        if ReplayedCode.COMMANDS in replayed:
+            bodies.update(self._commands())
+        if ReplayedCode.ACTIVATIONS in replayed:
+            bodies.update(self._activations())
+        if ReplayedCode.DEFAULTS in replayed:
+            bodies.update(self._defaults())
+        return bodies
 
     def _inspect[T, F](self, name: str, compute: Callable[[], T], fallback: F) -> T | F:
         try:

@@ -27,6 +27,9 @@ class TracedChanges(Changes):
             return call()
         except Exception as error:
             if self._last_row is not None:
-                table, key = self._last_row
-                blame_row(table._type.where + table.label(key), error)
+                self.note_failed_row(*self._last_row, error)
             raise
+
+    @staticmethod
+    def note_failed_row(table: TableBackedMapping[Any, Any], key: bytes, error: Exception) -> None:
+        blame_row(table._type.where + table.label(key), error)
