@@ -20,8 +20,8 @@ from raftify_ffi import Config, Raft, Replicated, Table, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
 from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
 
 GOAL = 1.25
 ROWS = 10_000
@@ -124,7 +124,7 @@ class Replica:
 
     def __init__(self, cls: type[Shop]) -> None:
         self._cls, self.state = cls, cls()
-        self._machine = Machine(self.state)
+        self._machine = DeterministicMachine(self.state)
         self._place: Callable[..., Any] = placed(1, False, NEWEST_FORMAT)
         self._machine.apply(self._machine.bootstrap.entry, self._place(1, 1, 0.0))
 

@@ -15,6 +15,7 @@ from .._model.reentrancy import refuse_inside_store
 from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
+from .._replicated.definition.class_rules import ClassKind, rules_of
 from .._replicated.definition.replicated import Replicated
 from .byte_services import ByteServices
 from .node_caller import NodeCaller
@@ -32,7 +33,7 @@ def driver_for(original: object, check_unused: Callable[[object], None]) -> Stor
         return StoreDriver(original, inspect_store(original))
 
     check_unused(original)  # a class's machine takes over its object as soon as it is created
-    if original.__raftify_rules__.is_datastore:
+    if rules_of(type(original)).kind is ClassKind.DATASTORE:
         return DatastoreDriver(original)
     return ClassDriver(original)
 

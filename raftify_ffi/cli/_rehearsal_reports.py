@@ -7,7 +7,7 @@ import click
 
 from . import _render
 from ._exit import CliError
-lazy from ..testing._deployment import Deployment
+lazy from .._replicated.machine.deployment import Deployment
 lazy from ..testing._rehearsal import Rehearsal
 
 

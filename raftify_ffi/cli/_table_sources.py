@@ -15,7 +15,7 @@ from .._replicated.admin.calls import IndexInfo, Listing, Page
 from .._replicated.admin.client import TableAdmin
 from .._replicated.inspection.recorded_state import RecordedState, recorded_state
 from .._replicated.inspection.stored_field import Row, StoredField
-from .._replicated.inspection.stored_state import StoredState
+from .._replicated.inspection.stored_state import StoredState, open_state
 from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _node_backups, _persisted, _progress, _render, _table_arguments
 from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe
@@ -247,7 +247,7 @@ def _read_backup(backup: str, name: str, stack: ExitStack) -> StoredState:
     """The copy of the state is deleted while it is open, so that not even a killed process leaves it behind."""
     with temporary_directory() as directory, _progress.polled(lambda: f"reading {name}"):
         extract_state(backup, copy := Path(directory, "state"))
-        return StoredState(stack.enter_context(copy.open("rb")), name)
+        return open_state(stack.enter_context(copy.open("rb")), name)
 
 
 def _read_directory(directory: str, snapshot_only: bool, stack: ExitStack) -> StoredState:

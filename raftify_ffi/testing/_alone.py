@@ -3,22 +3,22 @@
 import hashlib
 import inspect
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import Any
 
 from msgspec import msgpack
 
 from .._apply.byte_store import inspect_store
+from .._apply.faults import is_node_fault
 from .._apply.offline import apply_command, restore_snapshot
 from .._apply.replies import text_of
 from .._checks.mistakes.finder import MistakeFinder
+from .._checks.mistakes.shared_objects import check_shared_objects
 from .._errors import InvalidArgument
-from .._model.prepare import PrepareBatch, Proposal
 from .._model.store import Applied, placed
-from .._replicated.datastore.batch import Rejection
-from .._replicated.datastore.machine import new_machine
 from .._replicated.definition.part_paths import ResolvedPath
 from .._replicated.definition.replicated import Replicated, signature_of
 from .._replicated.machine.inactive_fields import inactive_fields
+from .._replicated.machines import new_machine
 from ._states import State, snapshot_of, state_of_object
 
 
@@ -37,23 +37,18 @@ class Alone:
 
     async def apply(self, command: bytes, applied: Applied) -> bytes:
         """Applies a command, after a datastore has run it as a leader would. Exceptions from the store propagate."""
-        if self.is_datastore:
-            command = self._prepared(command, applied.time)
+        if self.machine is not None:
+            command = self.machine.entry_for(command, applied.time, self._version, self.format)
         return await apply_command(self.store, command, placed(self._version, False, self.format)(*applied))
 
-    @property
-    def is_datastore(self) -> bool:
-        return self.machine is not None and self.machine.interface.is_datastore
+    def stops_node(self, error: BaseException) -> bool:
+        """Whether this exception from `apply` would stop a node."""
+        return is_node_fault(error) if self.machine is None else self.machine.stops_node(error)
 
-    def _prepared(self, command: bytes, time: float) -> bytes:
-        assert self.store.prepare_step is not None
-        batch = PrepareBatch([Proposal(command, None)], time, self._version, self.format, False, 0, lambda: None)
-        (verdict,) = cast("list[bytes | Exception]", self.store.prepare_step.prepare(batch))
-        if isinstance(verdict, Rejection) and isinstance(verdict.cause, Exception):
-            raise verdict.cause
-        if isinstance(verdict, Exception):
-            raise verdict
-        return verdict
+    async def check_shared_objects(self) -> None:
+        """Looks for objects that a class's state holds twice, as a node does before a snapshot."""
+        if self.machine is not None:
+            await check_shared_objects(self.machine.state, self.finder.findings)
 
     def shown(self, answer: bytes) -> str:
         """Formats the result of a command."""

@@ -17,9 +17,10 @@ from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
 from .._replicated.datastore.display import changes_of
+from .._replicated.machine.deployment import Deployment
 from .._replicated.snapshot.display import shown
 from .._replicated.versions.schema import Change
-from ._deployment import Deployment, compare_releases
+from ._deployment import compare_releases
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process
 from ._programs import check_own_modules, edited_plugins, locate, shared_modules

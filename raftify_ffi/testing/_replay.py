@@ -4,7 +4,6 @@ import hashlib
 from collections.abc import Callable
 from typing import Any
 
-from .._apply.faults import is_node_fault
 from .._apply.replies import text_of
 from .._errors import Refused
 from .._model.store import Applied
@@ -73,9 +72,8 @@ async def _run_through(alone: Alone, request: Request, faults: list[Fault], cras
     for number, step in enumerate(request.steps, start=1):
         outcome, error, trace = await _step(alone, request, number)
         after = await alone.state()
-        if alone.machine is not None:
-            await alone.finder.check_shared_objects(alone.machine.state)
-        if error is not None and not (step.query or alone.is_datastore) and is_node_fault(error):
+        await alone.check_shared_objects()
+        if error is not None and not step.query and alone.stops_node(error):
             faults.append(Fault("stops", number, text_of(error)))
         if before != after:
             change = difference(before, after, "before", "after")

@@ -14,10 +14,9 @@ from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from .._errors import Refused
-from .._replicated.datastore.machine import DatastoreMachine
+from .._replicated.machine.deployment import Deployment
 from ._alone import Alone
 from ._crashes import Crashes
-from ._deployment import Deployment, check_data, check_directory
 from ._peak_memory import peak_memory, reset_peak_memory
 from ._states import State, stored_state
 
@@ -72,11 +71,10 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
     alone, done = Alone(factory()), Replayed()
     replay = LogReplay(alone.store, request.recording)
     await alone.must_be_empty()
-    datastore = alone.machine if isinstance(alone.machine, DatastoreMachine) else None
-    if datastore is not None:
-        datastore.begin_start()
-    if datastore is not None and request.checks_deployment:
-        done.deployment = check_directory(datastore, request.recording)
+    if alone.machine is not None:
+        alone.machine.begin_start()
+    if alone.machine is not None and request.checks_deployment:
+        done.deployment = alone.machine.check_directory(request.recording)
         if done.deployment is not None:
             return done
 
@@ -92,13 +90,13 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
 
     observer = _Observer(alone, request, done)
     await observer.follow(replay)
-    if alone.machine is not None and alone.machine.has_begun and not alone.is_datastore:
-        await alone.finder.check_shared_objects(alone.machine.state)
+    if alone.machine is not None and alone.machine.has_begun:
+        await alone.check_shared_objects()
 
     if alone.machine is not None and not done.stopped:
         done.version, done.newest = alone.versions()
-        if datastore is not None and request.checks_deployment:
-            done.deployment = check_data(datastore)
+        if request.checks_deployment:
+            done.deployment = alone.machine.check_data()
         would_start = done.deployment is None or not done.deployment.problems
         if request.until == request.recording.count and not request.details and would_start:
             await _activate(alone, done)

@@ -12,10 +12,9 @@ import msgspec
 from .. import Replicated
 from .._replicated.codec.table_types import TableBacked
 from .._replicated.context import RESERVED_ATTRIBUTE
-from .._replicated.datastore.digests import stored_values
-from .._replicated.datastore.machine import DatastoreMachine
 from .._util.models import is_model
 lazy from .._model.store_interface import Store
+lazy from .._replicated.machine.machine import Machine
 
 #: The values in a state as text, by path.
 State = dict[str, str]
@@ -91,9 +90,9 @@ def state_of_object(state: Replicated, name: str = "", skip: Container[tuple[typ
 
 def stored_state(store: Store) -> State | None:
     """Returns None unless the store has the state of a datastore. No row is decoded, because releases may differ in that."""
-    if not isinstance(store, DatastoreMachine) or store.contents is None:
+    values = store.stored_values() if isinstance(store, Machine) else None
+    if values is None:
         return None
-    values = stored_values(store.interface.name, store.contents)
     return dict(place for where, value in values.items() for place in places(where, value))
 
 

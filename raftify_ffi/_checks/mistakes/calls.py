@@ -14,12 +14,12 @@ from ..._replicated.context import RUNNING
 from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import ALARM_HANDLER, Interface
 from ..._replicated.definition.signature import Signature
+from ..._replicated.machine.findings import Check, Finding, Findings
 from ..._replicated.machine.mistake_checks import CallChecks
 from ..._replicated.timed import Timed
 from ..._util.models import is_model
 from ..._util.module_origins import is_application, is_standard
 from .call_observer import Caller, CallObserver, ObservedCall
-from .findings import Check, Finding, Findings
 from .silencing import are_lines_silenced, is_field_silenced
 from .sources import Advice, Source
 

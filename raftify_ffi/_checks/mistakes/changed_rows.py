@@ -7,16 +7,34 @@ from typing import Any, Final
 
 from ..._replicated.definition.atomic_classes import derives_from_kit, has_parts
 from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.mistake_checks import RowChecks
+from ..._replicated.machine.findings import Check, Finding, Findings
 from ..._replicated.table.field import TableType
-from ..._replicated.table.row_log import RowUse
+from ..._replicated.table.row_log import RowLog, RowUse
 from ..._replicated.table.typed import Table
-from .findings import Check, Finding, Findings
 from .object_walk import objects_in_state, objects_within
 from .silencing import is_field_silenced
 
 #: The check encodes each row again, so it watches only the first runs of a command that use a row.
 _MAX_WATCHED_RUNS: Final = 100
+
+
+class RowChecks:
+    """Watches how the commands of one class version use the rows of tables. This base class watches none."""
+
+    #: Whether any table is watched.
+    has_tables = False
+
+    def __init__(self) -> None:
+        #: The rows that the running command has used.
+        self.log = RowLog()
+        #: The commands that are no longer watched.
+        self.finished: set[str] = set()
+
+    def after_command(self, command: str, state: Any) -> None:
+        """Called when a command that has used rows has returned."""
+
+    def count_run(self, command: str) -> None:
+        """Called when a command that has used rows has raised."""
 
 
 class RowCheck(RowChecks):

@@ -2,7 +2,7 @@
 
 from ..._replicated.definition.datastore_hints import Benefit, with_hint
 from ..._replicated.definition.interface import Interface
-from .findings import Check, Finding
+from ..._replicated.machine.findings import Check, Finding
 from .silencing import is_state_field_silenced
 
 

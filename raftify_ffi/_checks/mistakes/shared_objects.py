@@ -4,9 +4,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from .findings import Check, Finding
+from ..._replicated.machine.findings import Check, Finding, Findings
+from ..._replicated.snapshot.framing import Pacer
 from .object_walk import Group, Place, groups_in_state, is_mutable
 from .silencing import is_field_silenced
+
+
+async def check_shared_objects(state: Any, findings: Findings) -> None:
+    """No command may run meanwhile."""
+    pacer = Pacer()
+    for found in find_shared_objects(state):
+        findings.add(found)
+        await pacer.rest()
 
 
 def find_shared_objects(state: Any) -> Iterator[list[Finding]]:

@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from ..._replicated.definition.interface import Interface
+from ..._replicated.machine.findings import Check
 from ..._util.ignore_comments import IGNORE_COMMENT, has_ignore_comment
-from .findings import Check
 
 
 def are_lines_silenced(check: Check, file: str, first: int, last: int) -> bool:

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ..._replicated.definition.interface import Interface
+from ..._replicated.machine.findings import Check, Finding
 from ..._replicated.timed import Timed
-from .findings import Check, Finding
 from .silencing import are_lines_silenced
 
 

@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import NamedTuple
 
+from ..._replicated.digest.passes import ClassDigests
 from ..._replicated.machine.machine import Machine
-from ..._replicated.snapshot.rows import Pacer
+from ..._replicated.snapshot.framing import Pacer
 from .state_hashes import HashedSlice
 
 
@@ -27,7 +28,7 @@ class HashComparison:
         self._machine = machine
         self._slices = deque(slices)
         #: Not the machine's, because the leader may run a pass at the same time.
-        self._digests = machine.new_digests()
+        self._digests = ClassDigests(machine.new_walk)
 
     @property
     def next_index(self) -> int | None:
@@ -59,7 +60,7 @@ class HashComparison:
         if not machine.has_begun or (machine.index, machine.time_us) != (recorded.index, recorded.time_us):
             raise CannotCheck(f"the hashes at index {recorded.index} do not belong to this log")
 
-        digest = await self._digests.digest(machine.interface, machine.state, recorded.cursor)
+        digest = await self._digests.digest(recorded.cursor)
         if digest.parts is None:
             raise CannotCheck(f"the pass at index {recorded.index} cannot be repeated")
 

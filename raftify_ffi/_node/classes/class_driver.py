@@ -4,6 +4,7 @@ from ..._errors import InvalidConfig
 from ..._model.config import Config
 from ..._replicated.definition.replicated import Replicated
 from ..._replicated.machine.machine import Machine
+from ..._replicated.machines import new_machine
 from ..driver import StoreDriver
 from ..services import NodeAccess
 from .class_caller import ClassCaller
@@ -11,11 +12,10 @@ from .class_services import ClassServices
 
 
 class ClassDriver(StoreDriver):
-    _machine_class = Machine
     store: Machine
 
     def __init__(self, original: Replicated) -> None:
-        super().__init__(original, self._machine_class(original))
+        super().__init__(original, new_machine(original))
 
     def check_start(self) -> None:
         if not self.store.owns_original:

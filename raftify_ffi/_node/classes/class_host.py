@@ -5,16 +5,16 @@ from typing import Final
 
 from ..._apply.faults import LocalFault
 from ..._checks.mistakes.finder import MistakeFinder
-from ..._checks.mistakes.findings import Finding
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
+from ..._replicated.machine.findings import Finding
 from ..._replicated.machine.host import LoggedActivation, MachineHost
 from ..._replicated.machine.machine import Machine
 from ..running import RunningNode
 from ..store_reports import StoreReports
-from .release_checks import ReleaseChecks
 lazy from ..._replicated.admin.reads import answer_admin_query
+lazy from .release_checks import ReleaseChecks
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01
 

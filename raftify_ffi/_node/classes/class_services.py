@@ -9,6 +9,7 @@ from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
 from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
 from ..._replicated.context import RUNNING
+from ..._replicated.definition.class_rules import replayed_code
 from ..._replicated.machine.machine import Machine
 from ..._replicated.versions.sources import release_sources
 from ..final_snapshot import take_final_snapshot
@@ -20,7 +21,7 @@ from .class_host import ClassHost
 from .development_advice import add_development_advice, with_development_advice
 from .leader_contact import LeaderContact
 from .maintenance import run_maintenance
-from .release_checks import ReleaseChecks
+lazy from .release_checks import ReleaseChecks
 
 
 class ClassServices(StoreServices):
@@ -45,6 +46,9 @@ class ClassServices(StoreServices):
 
     async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:
         """Raises `WrongDirectory` if this release must not follow the last one."""
+        if not any(replayed_code(one.cls) for one in self._machine.declared.values()):
+            return {}  # the node need not load the checks
+
         node = self._node
         self._checks = await ReleaseChecks.open(node, self._machine, directory, self._config, self._fail)
         if self._checks is None:

@@ -7,7 +7,6 @@ from .datastore_services import DatastoreServices
 
 
 class DatastoreDriver(ClassDriver):
-    _machine_class = DatastoreMachine
     store: DatastoreMachine
 
     def new_services(self, access: NodeAccess) -> DatastoreServices:

@@ -17,9 +17,9 @@ from ..running import RunningNode
 from .alarm_clock import AlarmClock
 from .eviction import evict
 from .initial_state import propose_initial_state
-from .release_checks import ReleaseChecks
 from .size_monitor import monitor_size
 from .unreported_time import UnreportedTime
+lazy from .release_checks import ReleaseChecks
 
 #: The delay before a failed snapshot is retried, in seconds.
 _RETRY_DELAY_S: Final = 1.0

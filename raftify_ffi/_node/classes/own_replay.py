@@ -4,10 +4,10 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from ..._checks.mistakes.findings import Findings
 from ..._checks.mistakes.replay import differing_replay
 from ..._checks.releases.hash_comparison import HashComparison
 from ..._checks.releases.state_hashes import HashedSlice
+from ..._replicated.machine.findings import Findings
 from ..._replicated.machine.machine import Machine
 
 #: Hashing may take this share of the time since the start, or the minimum. The rest of a large state is not compared.

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from ..._checks.mistakes.findings import Findings
 from ..._errors import WrongDirectory
 from ..._model.config import Config
+from ..._replicated.machine.findings import Findings
 from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode

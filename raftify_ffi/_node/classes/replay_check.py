@@ -17,7 +17,6 @@ from ..._apply.decimal_context import DecimalContext
 from ..._apply.global_settings import SettingsTracker
 from ..._apply.replies import text_of
 from ..._bridge.recording import Recording, recorded
-from ..._checks.mistakes.findings import Findings
 from ..._checks.releases.dry_run import first_difference
 from ..._checks.releases.hash_comparison import CannotCheck, HashComparison, ReplayDifference
 from ..._checks.releases.policy import Action, Likeness, Occasion, Pair
@@ -28,6 +27,7 @@ from ..._ffi.offline import inspect
 from ..._model.digests import StateDigest
 from ..._model.reentrancy import enter_store
 from ..._replicated.machine.checkpoints import ReplayChecks
+from ..._replicated.machine.findings import Findings
 from ..._replicated.machine.machine import Machine
 from ..._util.allocator import release_free_memory
 from ..._util.cancel_scope import cancel_all

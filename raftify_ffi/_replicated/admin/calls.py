@@ -4,15 +4,20 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from ..datastore.repairs import AdminCall
-from ..datastore.schema import Member
+from ..._errors import Refused
+from ..codec.stored_types import Member
 
 MAX_PAGE_ROWS: Final = 1000
 
+NO_TABLE: Final = "raftify.no_table"
 NO_INDEX: Final = "raftify.no_index"
 UNSUPPORTED: Final = "raftify.unsupported"
 
 ClassKind = Literal["deterministic", "atomic", "datastore"]
+
+
+class AdminCall(msgspec.Struct, tag_field="call", forbid_unknown_fields=True):
+    """Follows `ADMIN_PREFIX`. A node must refuse an option that it does not know, instead of ignoring it."""
 
 
 class ListFields(AdminCall, tag="list"):
@@ -98,3 +103,13 @@ class Page(msgspec.Struct):
     rows: list[tuple[bytes, bytes]]
     #: None if no rows follow.
     cursor: bytes | None
+
+
+def no_table(class_name: str, name: str, tables: list[str]) -> Refused:
+    advice = f"use one of {', '.join(tables)}" if tables else "it has no tables"
+    return Refused(f"{class_name} has no table {name!r:.100}; {advice}", code=NO_TABLE)
+
+
+def no_field(class_name: str, name: str, fields: list[str]) -> Refused:
+    advice = f"use one of {', '.join(fields)}" if fields else "it has none"
+    return Refused(f"{class_name} has no field {name!r:.100} that is not a table; {advice}", code=NO_TABLE)

@@ -7,10 +7,6 @@ import msgspec
 from msgspec import msgpack
 
 from ..._errors import Refused
-from ..datastore.indexes.values import ENCODED_NONE
-from ..datastore.repairs import no_field, no_table
-from ..datastore.schema import NONE, Member
-from ..datastore.schema_check import InvalidValue, ValueCheck
 from ..definition.interface import Interface
 from ..definition.signature import wrong_call
 from ..formats import ADMIN_PREFIX
@@ -20,7 +16,6 @@ from ..table.index_markers import quoted
 from .calls import (
     MAX_PAGE_ROWS,
     NO_INDEX,
-    ClassKind,
     GetField,
     GetRow,
     ListFields,
@@ -30,8 +25,10 @@ from .calls import (
     Read,
     ScanIndex,
     ScanRows,
+    no_field,
+    no_table,
 )
-from .sources import Source, StoredIndex, StoredTable, source_of
+from .sources import Source, StoredIndex, StoredTable
 
 #: A page ends with the row that reaches this size.
 _MAX_PAGE_BYTES: Final = 256 << 10
@@ -52,14 +49,13 @@ def answer_admin_query(machine: Machine, data: bytes) -> bytes:
     interface = machine.interface
     if not machine.has_begun:
         raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
-    return msgpack.encode(_answer(interface, source_of(machine), call))
+    return msgpack.encode(_answer(interface, machine.admin_source(), call))
 
 
 def _answer(interface: Interface, source: Source, call: Read) -> Listing | Page | bytes | None:
     if isinstance(call, ListFields):
         fields = [source.describe(name) for name in source.is_table]
-        retired = sorted(interface.cls.__raftify_retired__) if interface.is_datastore else []
-        return Listing(interface.name, interface.version, _kind_of(interface), fields, retired)
+        return Listing(interface.name, interface.version, source.kind, fields, source.retired)
     if isinstance(call, GetField):
         return _field(interface.name, source, call.name)
 
@@ -74,12 +70,6 @@ def _answer(interface: Interface, source: Source, call: Read) -> Listing | Page 
     if isinstance(call, ScanRows):
         return _page(_scan_rows(table, call), call.limit)
     return _page(_scan_index(f"{interface.name}.{call.table}", table, call), call.limit)
-
-
-def _kind_of(interface: Interface) -> ClassKind:
-    if interface.is_datastore:
-        return "datastore"
-    return "atomic" if interface.is_atomic else "deterministic"
 
 
 def _field(class_name: str, source: Source, name: str) -> bytes:
@@ -119,10 +109,10 @@ def _scan_rows(table: StoredTable, call: ScanRows) -> Iterator[_Found]:
 
 def _scan_index(where: str, table: StoredTable, call: ScanIndex) -> Iterator[_Found]:
     index = _index_of(where, table, tuple(call.fields))
-    start, stop, prefix = (_encoded_bound(where, index, bound) for bound in (call.start, call.stop, call.prefix))
+    start, stop, prefix = (index.encode_bound(where, bound) for bound in (call.start, call.stop, call.prefix))
     low, high = _remaining(call, [start, prefix], [stop or None, end_of_prefix(prefix)])
 
-    for entry, key in index.entries.scan(low, high, call.reverse):
+    for entry, key in index.scan(low, high, call.reverse):
         row = table.rows.get(key)
         assert row is not None
         yield entry, key, row
@@ -134,30 +124,10 @@ def _index_of(where: str, table: StoredTable, fields: tuple[str, ...]) -> Stored
         advice = f"use {' or '.join(map(quoted, indexes))}" if indexes else "scan it by key"
         raise Refused(f"{where} has no index on {quoted(fields):.200} on this node; {advice}", code=NO_INDEX)
 
-    if failures := indexes[fields].entries.failures:
+    if (failure := indexes[fields].failure) is not None:
         text = (
-            f"the index of {where} on {quoted(fields)} lacks some rows: {failures[min(failures)]}. Scan the table by "
+            f"the index of {where} on {quoted(fields)} lacks some rows: {failure}. Scan the table by "
             "key, and replace or delete them"
         )
         raise Refused(text, code=NO_INDEX)
     return indexes[fields]
-
-
-def _encoded_bound(where: str, index: StoredIndex, values: tuple[bytes, ...]) -> bytes:
-    fields, reader = index.entries.definition.fields, index.entries.definition.reader
-    if len(values) > len(fields):
-        raise wrong_call(f"a bound has {len(values)} values, but the index of {where} has only {quoted(fields)}")
-
-    encoded = b""
-    for name, members, codec, value in zip(fields, index.types, reader.codecs, values):
-        try:
-            stored = msgpack.decode(ValueCheck(f"a bound for {name}", _with_none(members)).checked(value))
-        except InvalidValue as error:
-            raise wrong_call(str(error)) from None
-        encoded += ENCODED_NONE if stored is None else codec.encode_stored(stored)
-    return encoded
-
-
-def _with_none(members: list[Member]) -> list[Member]:
-    """An index has None for a row that is None or lacks the field."""
-    return members if Member(NONE) in members else [*members, Member(NONE)]

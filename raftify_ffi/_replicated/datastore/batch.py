@@ -22,7 +22,7 @@ from ..definition.interface import ALARM_HANDLER
 from ..definition.signature import Signature, wrong_call
 from ..formats import ADMIN_PREFIX
 from ..machine.dispatch import Dispatcher
-from ..machine.verdicts import checked_growth
+from ..machine.large_calls import checked_growth
 from ..machine.view import MachineView
 from ..table.changes import RowLimit
 from ..table.keys import decode_float, decode_text

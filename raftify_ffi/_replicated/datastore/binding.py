@@ -14,6 +14,7 @@ from ..._errors import OTHER_RELEASE, Refused
 from ..._ffi.durations import Duration
 from ..codec.additions import Default, fill
 from ..codec.records import FieldWrapper
+from ..codec.stored_types import Field
 from ..context import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..definition.layout import Layout
 from ..table.byte_table import ByteTable
@@ -27,7 +28,7 @@ from .entries import AlarmChange, CancelAlarm, SetAlarm, SetEarlyAlarm
 from .index_building import attach_now
 from .older_changes import NewChanges, changes_for
 from .row_type import RowType, field_types
-from .schema import Field, Schema
+from .schema import Schema
 
 ALARMS: Final = "alarms"
 _MISSING: Final[Any] = object()

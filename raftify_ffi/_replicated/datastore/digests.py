@@ -1,32 +1,22 @@
 """Hashes the state of a datastore, for comparison with the other nodes (S25, state digests)."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
+from ..codec.stored_types import Field, type_text
 from ..codec.table_types import TableBacked
-from ..definition.interface import Interface
-from ..digest.passes import ClassDigests
 from ..digest.values import Canonicalizer
 from ..digest.walk import Fetch, StateWalk
 from ..table.byte_table import ByteTable
 from ..table.keys import key_codec_for_text
 from .contents import Contents
-from .schema import Field, type_text
 
 _ALARM_FIELDS: Final = ("fresh", "passed", "shortest", "term", "times", "told")
 
 
-class ContentsDigests(ClassDigests):
-    """Hashes the contents instead of the application's object. There are none before a class is converted."""
-
-    def __init__(self, get_contents: Callable[[], Contents | None]) -> None:
-        super().__init__()
-        self._get_contents = get_contents
-
-    def new_walk(self, interface: Interface, state: Any) -> StateWalk:
-        contents = self._get_contents()
-        return super().new_walk(interface, state) if contents is None else _ContentsWalk(interface.name, contents)
+def contents_walk(name: str, contents: Contents) -> StateWalk:
+    return StateWalk(Canonicalizer({}), _places_of(name, contents))
 
 
 def stored_values(name: str, contents: Contents) -> dict[str, Any]:
@@ -44,11 +34,6 @@ def _places_of(name: str, contents: Contents) -> dict[str, Fetch]:
     for attribute in _ALARM_FIELDS:
         fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.alarms, attribute)
     return fields
-
-
-class _ContentsWalk(StateWalk):
-    def __init__(self, name: str, contents: Contents) -> None:
-        self._begin(Canonicalizer({}), _places_of(name, contents))
 
 
 class _LabelledTable(TableBacked):

@@ -1,51 +1,50 @@
-"""`DatastoreMachine`: the store for a class of which any version is a datastore.
-
-It inherits queries, watches and migrations from `Machine`. While the state's version is a deterministic class that has yet
-to be converted, it has no `Contents`, and `Machine` does everything.
-"""
+"""`DatastoreMachine`: the store for a datastore. Its leader runs the commands, and every node applies their changes."""
 
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 
 import msgspec
 
 from ..._apply.faults import LocalFault, is_node_fault
+from ..._bridge.recording import Recording
 from ..._errors import OTHER_RELEASE, ApplyError, FormatTooNew, Refused, WrongDirectory
-from ..._model.prepare import PrepareBatch, Verdict
+from ..._model.prepare import PrepareBatch, Proposal, Verdict
 from ..._model.store_interface import Prepare
+from ..admin.sources import Source
 from ..context import RESERVED_ATTRIBUTE
 from ..definition.format_markers import Derived
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import Replicated, check_fields
-from ..definition.signature import wrong_call
 from ..definition.state_id import new_restore_id
-from ..formats import ADMIN_PREFIX, DATASTORE_FORMAT
+from ..digest.walk import StateWalk
+from ..formats import DATASTORE_FORMAT
 from ..index_gaps import IndexGap
 from ..machine.bootstrap import Bootstrap
 from ..machine.checkpoints import checked_afterwards
+from ..machine.deployment import Deployment
 from ..machine.machine import Machine
 from ..machine.next_state import stays_active
 from ..machine.slices import Slices
-from ..snapshot.chunks import ROW
-from ..snapshot.rows import DATASTORE_KEY
+from ..snapshot.framing import DATASTORE_KEY, ROW, foreign_state_error, head_if_any, is_head_incomplete, peek_start
 from ..versions.history import Versions
 from .advice import other_outcome_text, possible_rename_text
-from .batch import BatchRun, has_alarm_handler
+from .batch import BatchRun, Rejection, has_alarm_handler
 from .binding import ALARMS, Binding, fill_contents
 from .compatibility import Compatibility
 from .contents import Contents
-from .digests import ContentsDigests
+from .digests import contents_walk, stored_values
 from .entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
 from .index_building import build_indexes, duplicates_notice
 from .merging import Edit, as_recorded
 from .migration import migrated_contents
-from .repairs import not_a_datastore
-from .schema import encode_schema, own_schema
-from .snapshots import ContentsReader, capture, head_if_any, paced, peek_head
-from .stored_schemas import StoredSchema
+from .readable_rows import decode_all
+from .schema import OwnSchema, encode_schema, own_schema
+from .snapshots import ContentsReader, capture, paced
+from .stored_schemas import StoredSchema, stored_schema
 from .versions import datastore_facts, datastore_for, hash_of, have_same_types
+lazy from .admin_source import DatastoreSource
 
 #: The keys of `Versions.head` that a datastore keeps. The others describe markers.
 _VERSION_KEYS: Final = ("since", "queries_since", "strict")
@@ -58,7 +57,7 @@ class _Measured(Replicated):
 
 
 class DatastoreMachine(Machine, Prepare):
-    #: None until there is a state, while its version is deterministic, and during a migration.
+    #: None until there are contents, and during a migration.
     _binding: Binding | None = None
     #: These belong to the binding.
     _measured: _Measured | None = None
@@ -69,7 +68,7 @@ class DatastoreMachine(Machine, Prepare):
         self.prepare_step = self
         #: The applied index at the last snapshot or restore. Restoring a backup makes it jump.
         self._reached_index = 0
-        self.facts = self._class_facts = datastore_facts(self.facts, self.declared)
+        self.facts = self._class_facts = datastore_facts(self.facts, self._datastores)
 
         #: Whether the state may still be behind the schema that decides whether this release may start.
         self.is_starting = False
@@ -77,22 +76,30 @@ class DatastoreMachine(Machine, Prepare):
         self._checks_next_state = True
 
     @property
-    def contents(self) -> Contents | None:
-        return None if self._binding is None else self._binding.contents
+    def _datastores(self) -> dict[int, Interface]:
+        """The versions that this class's code serves."""
+        return self.declared
 
     @property
-    def binding(self) -> Binding | None:
+    def binding(self) -> Binding:
+        assert self._binding is not None
         return self._binding
+
+    def _unbind(self) -> None:
+        self._binding = self._measured = None
 
     def _measured_state(self) -> Replicated:
         return self._measured or self.state
 
-    def new_digests(self) -> ContentsDigests:
-        return ContentsDigests(lambda: self.contents)
+    def admin_source(self) -> Source:
+        return DatastoreSource(self.interface, self.binding)
+
+    def new_walk(self) -> StateWalk:
+        return contents_walk(self.interface.name, self.binding.contents)
 
     def release_state(self) -> None:
         super().release_state()
-        self._binding = self._measured = None
+        self._unbind()
 
     # ---- starting ----------------------------------------------------------------------------------------------------
 
@@ -102,16 +109,15 @@ class DatastoreMachine(Machine, Prepare):
 
     def check_stored(self, stored: StoredSchema) -> None:
         """Raises `WrongDirectory` if this release must not start on such a state."""
-        is_datastore = stored.schema is not None
         head = {
             "class": stored.name,
             "version": stored.version,
             "format": DATASTORE_FORMAT,
-            DATASTORE_KEY: is_datastore,
+            DATASTORE_KEY: stored.schema is not None,
         }
         with suppress(FormatTooNew):  # the engine holds such a node back
-            interface = datastore_for(self.declared, head)
-            if interface is not None and stored.schema is not None:
+            interface = datastore_for(self._datastores, head)
+            if stored.schema is not None:
                 Compatibility(self.declared, interface.version, stored.schema).check_start()
 
     def finish_start(self) -> None:
@@ -137,45 +143,23 @@ class DatastoreMachine(Machine, Prepare):
         """Not called during a replay, which passes through earlier schemas."""
         self.node_host.save_schema(StoredSchema(self.interface.name, version, binding.contents.schema))
 
-    def blank_copy(self) -> Machine:
-        copy = super().blank_copy()
-        assert isinstance(copy, DatastoreMachine)
-        copy.begin_start()
-        return copy
-
     # ---- the leader --------------------------------------------------------------------------------------------------
 
     def prepare(self, batch: PrepareBatch) -> list[Verdict]:
         if not self.has_begun:
             no_state = Refused(f"{self.interface.name} has no state yet; retry the command", code="raftify.no_state")
             return [call if call.startswith(ROW) else no_state for call, _ in batch.proposals]
-        if self._binding is None:
-            return self._judge_deterministic(batch)
 
         if self.is_starting:  # a leader has applied its log
             self.finish_start()
         self._check_owner()
-        self._raise_format(batch.format)
+        self.raise_format(batch.format)
         self.forget_strays()
         self.node_host.note_running_batch()
         if any(len(call) >= self.judged_command_size for call, _ in batch.proposals):
             self.node_host.refresh_quota()  # it limits a large command's memory, and may have changed while idle
         last_index = max(self.index, self._reached_index)
-        return BatchRun(self, self._binding, self._dispatcher, batch, last_index, self.compatibility.extension).run()
-
-    def _judge_deterministic(self, batch: PrepareBatch) -> list[Verdict]:
-        verdicts = self.judge(batch, self._is_exempt)
-        for number, (call, _) in enumerate(batch.proposals):
-            if call.startswith(ADMIN_PREFIX):
-                verdicts[number] = not_a_datastore(self.interface.name)
-            elif call.startswith(ENTRY_PREFIX):  # in the log, it would pass for proof of a conversion
-                verdicts[number] = wrong_call("a command must be encoded as [class, version, command, arguments]")
-        return verdicts
-
-    def _is_exempt(self, command: bytes) -> bool:
-        with suppress(Exception):  # a failing `frees_space` must not stop the leader
-            return self.frees_space(command)
-        return False
+        return BatchRun(self, self.binding, self.dispatcher, batch, last_index, self.compatibility.extension).run()
 
     def discard(self) -> None:
         """Nothing outlasts `prepare`."""
@@ -188,31 +172,27 @@ class DatastoreMachine(Machine, Prepare):
         self._reached_index = index
 
     def check_time_report(self, result: bytes) -> None:
-        if self._binding is not None and (failure := decode_alarm_failure(result)) is not None:
+        if (failure := decode_alarm_failure(result)) is not None:
             raise Refused(failure.text, code=OTHER_RELEASE) if failure.is_postponed else ApplyError(failure.text)
 
     def _check_owner(self) -> None:
-        if vars(self.state)[RESERVED_ATTRIBUTE] is not self._moment:
-            raise self._shared_state_error()
+        if vars(self.state)[RESERVED_ATTRIBUTE] is not self.moment:
+            raise self.shared_state_error()
 
     # ---- applying ----------------------------------------------------------------------------------------------------
 
     def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
-        if (binding := self._binding) is None:
-            return self._unconverted_applier(positions, format)
-
+        binding = self.binding
         self._check_owner()
-        self._raise_format(format)
-        moment, size, contents = self._moment, self.size, binding.contents
+        self.raise_format(format)
+        moment, size, contents = self.moment, self.size, binding.contents
         version = self.interface.version
 
         def apply(data: bytes) -> bytes:
             moment.index, moment._term, time_us = next(positions)
             moment.now = time_us / 1e6
             if not data.startswith(ENTRY_PREFIX):
-                if self._is_from_unconverted_leader(data, format):
-                    raise LocalFault(other_outcome_text(self.interface.name, version, version - 1))
-                raise Refused("no leader has run this command; retry it", code="raftify.not_prepared")
+                raise self._unprepared_error(data, format)
 
             size.written += len(data)
             try:
@@ -233,24 +213,9 @@ class DatastoreMachine(Machine, Prepare):
 
         return apply
 
-    def _is_from_unconverted_leader(self, call: bytes, format: int) -> bool:
-        """In this format, a leader logs a call without running it only while its own state is deterministic."""
-        has_conversion = not self.declared[min(self.declared)].is_datastore
-        return has_conversion and format >= DATASTORE_FORMAT and not call.startswith(ROW)
-
-    def _unconverted_applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
-        """Stops at a datastore's entry, which shows that the conversion has succeeded on the leader."""
-        apply_call = super()._applier(positions, format)
-        if format < DATASTORE_FORMAT:
-            return apply_call
-        name, version = self.interface.name, self.interface.version
-
-        def apply(data: bytes) -> bytes:
-            if data.startswith(ENTRY_PREFIX):
-                raise LocalFault(other_outcome_text(name, version, version + 1))
-            return apply_call(data)
-
-        return apply
+    def _unprepared_error(self, call: bytes, format: int) -> Exception:
+        """Returns the outcome of a call that was logged as it is."""
+        return Refused("no leader has run this command; retry it", code="raftify.not_prepared")
 
     def _use_schema(self, binding: Binding, version: int) -> None:
         """Called whenever the recorded schema has changed. A conflict fails only the calls that meet it."""
@@ -309,13 +274,14 @@ class DatastoreMachine(Machine, Prepare):
     # ---- migrations --------------------------------------------------------------------------------------------------
 
     async def upgrade(self, version: int, index: int, format: int = 1) -> None:
-        if not self.has_begun or self.interface.version >= version or not self.declared[version].is_datastore:
+        if not self.has_begun or self.interface.version >= version or version not in self._datastores:
             return await super().upgrade(version, index, format)
 
         await self._check_activated_types(version, index)
-        self._moment.index = index
-        self._raise_format(format)
-        old, binding, contents = self.interface, self._binding, self.contents
+        self.moment.index = index
+        self.raise_format(format)
+        old, binding = self.interface, self._binding
+        contents = None if binding is None else binding.contents  # a conversion starts without any
 
         async with checked_afterwards(self.node_host.replay_checks, index):
             if binding is not None and (obstacle := self.compatibility.obstacle_to_migration()):
@@ -325,7 +291,7 @@ class DatastoreMachine(Machine, Prepare):
             try:
                 if binding is not None:
                     await Slices().run(binding.release())
-                self._binding = self._measured = None
+                self._unbind()
                 await self.activation.advance_to(version, index)
             except Exception as error:
                 if not is_node_fault(error):
@@ -340,7 +306,7 @@ class DatastoreMachine(Machine, Prepare):
         if logged is None or logged.position != index:
             return  # the fix for a failed migration may have other types
 
-        own_hash = hash_of(self.declared, version)
+        own_hash = hash_of(self._datastores, version)
         if not logged.hash or not int(logged.hash, 16) or logged.hash == own_hash:
             return
         if not have_same_types(logged.hash, own_hash):
@@ -360,8 +326,6 @@ class DatastoreMachine(Machine, Prepare):
         """Stores the result of a migration, or returns to the old contents if it has failed."""
         self.snapshot_is_due.set()
         new = self.interface
-        if not new.is_datastore:
-            return
 
         try:
             if contents is None or new.version != old.version:
@@ -387,36 +351,37 @@ class DatastoreMachine(Machine, Prepare):
         facts = _head_facts(interface, Versions.first(in_format(self.declared, 1)), 0, 0)
         return Bootstrap(b"".join(capture(contents, DATASTORE_FORMAT, facts)))
 
-    async def snapshot(self) -> AsyncIterator[bytes] | bytes:
-        if self._binding is None or not self.has_begun:
-            return await super().snapshot()
-
+    async def _capture(self) -> AsyncIterator[bytes]:
         facts = _head_facts(self.interface, self.versions, self.index, self.time_us)
-        if gaps := self._moment._index_gaps:
+        if gaps := self.moment._index_gaps:
             facts["index_gaps"] = gaps
-        return paced(capture(self._binding.contents, self.interface.format, facts))
+        return paced(capture(self.binding.contents, self.interface.format, facts))
 
     def restore(self, data: bytes) -> None:
-        head = head_if_any(data)
-        if head is None or (interface := datastore_for(self.declared, head)) is None:
-            return super().restore(data)
-        self._install_contents(interface, head, ContentsReader(self._moment).read(data))
+        head = self._head_of(data)
+        interface = datastore_for(self._datastores, head)
+        self._install_contents(interface, head, ContentsReader(self.moment).read(data))
 
     async def restore_chunks(self, chunks: Any) -> None:
-        head, chunks = await peek_head(chunks)
-        if head is None or (interface := datastore_for(self.declared, head)) is None:
-            return await super().restore_chunks(chunks)
+        start, chunks = await peek_start(chunks)
+        if not start:  # the snapshot predates the initial state
+            return
+        head = self._head_of(start)
+        interface = datastore_for(self._datastores, head)
 
         async with self.work.install():
-            contents = await ContentsReader(self._moment).read_chunks(chunks)
+            contents = await ContentsReader(self.moment).read_chunks(chunks)
             await self._build_indexes(interface, contents)
             await self.node_host.code_checks.check_snapshot(interface.version)
             self._install_contents(interface, head, contents)
 
-    def _replace_state(self, reading: Any) -> None:
-        """A deterministic state may replace contents, if an abandoned start is repeated."""
-        self._binding = self._measured = None
-        super()._replace_state(reading)
+    def _head_of(self, start: bytes) -> dict[str, Any]:
+        newest = self.declared[max(self.declared)]
+        if is_head_incomplete(start):
+            raise ValueError(f"the state of {newest.name} is incomplete")
+        if (head := head_if_any(start)) is None:
+            raise foreign_state_error(newest.cls)
+        return head
 
     def _install_contents(self, interface: Interface, head: dict[str, Any], contents: Contents) -> None:
         versions = Versions(interface.version, head)
@@ -427,18 +392,55 @@ class DatastoreMachine(Machine, Prepare):
         self.node_host.code_checks.check_state(interface, head)
 
         self.versions = versions
-        self._moment.index, self._moment.now = head["index"], head["time"] / 1e6
-        self._moment._restore_id = new_restore_id()
-        self._add_index_gaps(gaps)
+        self.moment.index, self.moment.now = head["index"], head["time"] / 1e6
+        self.moment._restore_id = new_restore_id()
+        self.add_index_gaps(gaps)
         self._bind(interface, self.object_for(interface), contents)
-        self._finish_install()
+        self.finish_install()
+
+    # ---- for the testing tools, which have no node -------------------------------------------------------------------
+
+    def entry_for(self, call: bytes, time: float, version: int, format: int) -> bytes:
+        batch = PrepareBatch([Proposal(call, None)], time, version, format, False, 0, lambda: None)
+        (verdict,) = cast("list[bytes | Exception]", self.prepare(batch))
+        if isinstance(verdict, Rejection) and isinstance(verdict.cause, Exception):
+            raise verdict.cause
+        if isinstance(verdict, Exception):
+            raise verdict
+        return verdict
+
+    def stops_node(self, error: BaseException) -> bool:
+        return False  # any exception only rejects the command
+
+    def stored_values(self) -> dict[str, Any] | None:
+        return None if self._binding is None else stored_values(self.interface.name, self._binding.contents)
+
+    def stored_types(self) -> dict[int, OwnSchema]:
+        return {version: own_schema(one.cls) for version, one in self._datastores.items()}
+
+    def check_directory(self, recording: Recording) -> Deployment | None:
+        try:
+            if (stored := stored_schema(recording)) is not None:
+                self.check_stored(stored)
+        except WrongDirectory as error:
+            return Deployment(problems=[str(error)])
+        return None
+
+    def check_data(self) -> Deployment:
+        try:
+            self.finish_start()
+        except WrongDirectory as error:
+            return Deployment(problems=[str(error)])
+
+        newest = max(self.declared)
+        found = Deployment(activation=newest if newest > self.interface.version else 0)
+        if self._binding is not None:
+            found.changes = [one.text for one in self.compatibility.differences]
+            found.warnings = self.compatibility.misspelled_entries()
+            decode_all(self.interface.layout, self.state, found)
+        return found
 
 
 def _head_facts(interface: Interface, versions: Versions, index: int, time_us: int) -> dict[str, Any]:
     history = {key: value for key, value in versions.head().items() if key in _VERSION_KEYS}
     return {"class": interface.name, "version": interface.version, "index": index, "time": time_us, **history}
-
-
-def new_machine(state: Replicated) -> Machine:
-    """Raises `InvalidConfig` if the object is unusable."""
-    return DatastoreMachine(state) if state.__raftify_rules__.is_datastore else Machine(state)

@@ -6,7 +6,8 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from .schema import NONE, TABLE, VALUES, Field, Member, OwnSchema, Schema, sorted_values, type_text
+from ..codec.stored_types import NONE, TABLE, VALUES, Field, Member, sorted_values, type_text
+from .schema import OwnSchema, Schema
 
 
 class Edit(enum.Enum):

@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from ..codec.compare import is_frozen
 from ..codec.records import class_of
+from ..codec.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member
 from ..codec.type_info import ModelType, bare
 from ..codec.type_text import SCALARS
 from ..definition.interface import Interface
@@ -23,19 +24,7 @@ from ..versions.declarations import declarations_of
 from .indexes.values import value_codec
 from .merging import covers
 from .row_type import RowType
-from .schema import (
-    NONE,
-    RECORD,
-    TABLE,
-    VALUES,
-    VARIABLE_TUPLE,
-    Field,
-    Member,
-    Schema,
-    flattened,
-    members_of,
-    own_schema,
-)
+from .schema import Schema, flattened, members_of, own_schema
 
 #: Stands for a value that only the developer can supply.
 PLACEHOLDER: Final = "..."

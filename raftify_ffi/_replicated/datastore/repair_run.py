@@ -13,6 +13,7 @@ from msgspec import msgpack
 from ..._apply.host_faults import is_from_signal_handler
 from ..._apply.replies import text_of
 from ..._errors import UNKNOWN_VALUE, Refused
+from ..admin.calls import no_field, no_table
 from ..definition.signature import wrong_call
 from ..formats import ADMIN_PREFIX
 from ..table.field import TableType
@@ -32,8 +33,6 @@ from .repairs import (
     SetField,
     SetRow,
     UpsertRows,
-    no_field,
-    no_table,
 )
 from .schema_check import InvalidValue, KeyCheck, ValueCheck
 from .undo import UndoLog

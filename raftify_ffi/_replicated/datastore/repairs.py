@@ -8,18 +8,14 @@ from typing import Final
 import msgspec
 
 from ..._errors import Refused
+from ..admin.calls import AdminCall
 
 #: The most rows in one `UpsertRows`.
 MAX_UPSERTED_ROWS: Final = 500
 
-NO_TABLE: Final = "raftify.no_table"
 NO_ROW: Final = "raftify.no_row"
 INVALID_ROW: Final = "raftify.invalid_row"
 NOT_A_DATASTORE: Final = "raftify.not_a_datastore"
-
-
-class AdminCall(msgspec.Struct, tag_field="call", forbid_unknown_fields=True):
-    """Follows `ADMIN_PREFIX`. A node must refuse an option that it does not know, instead of ignoring it."""
 
 
 class SetRow(AdminCall, tag="set"):
@@ -71,13 +67,3 @@ def not_a_datastore(class_name: str) -> Refused:
         "its own commands, which every node replays; add a command that makes the change"
     )
     return Refused(text, code=NOT_A_DATASTORE).of_the_library()
-
-
-def no_table(class_name: str, name: str, tables: list[str]) -> Refused:
-    advice = f"use one of {', '.join(tables)}" if tables else "it has no tables"
-    return Refused(f"{class_name} has no table {name!r:.100}; {advice}", code=NO_TABLE)
-
-
-def no_field(class_name: str, name: str, fields: list[str]) -> Refused:
-    advice = f"use one of {', '.join(fields)}" if fields else "it has none"
-    return Refused(f"{class_name} has no field {name!r:.100} that is not a table; {advice}", code=NO_TABLE)

@@ -6,8 +6,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ..codec.stored_types import RECORD, Field, Member
 from .merging import Difference, Edit
-from .schema import RECORD, Field, Member, Schema
+from .schema import Schema
 
 #: How alike two names must be, for one to count as a misspelling of the other.
 _MIN_SIMILARITY: Final = 0.65

@@ -17,6 +17,7 @@ from ..codec.compare import difference, loss
 from ..codec.complete import CompletenessCheck
 from ..codec.rows import encode_with_zones, unconstrained_decoder
 from ..codec.stepwise import Steps
+from ..codec.stored_types import Member
 from ..codec.type_info import all_types, constraints
 from ..codec.values import Codec
 from ..context import RUNNING, in_format, outside_transaction
@@ -29,7 +30,7 @@ from .class_defaults import Assign, default_assigner
 from .constraints import violations
 from .encoders import DatastoreRowEncoder, reject_undeclared_members
 from .indexes.declared import DeclaredIndexes
-from .schema import Member, members_of
+from .schema import members_of
 from .stored_type import StoredType
 from .unknown_value import endangered_field, noted, unreadable_value
 

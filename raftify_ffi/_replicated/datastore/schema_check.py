@@ -17,10 +17,10 @@ from ..._util.canonical import encode, ordered
 from ..._util.models import UNSET_KEY
 from ..codec.additions import map_as_array
 from ..codec.json_type import Json
+from ..codec.stored_types import NONE, RECORD, VALUES, Field, Member, type_text
 from ..codec.type_text import SCALARS
 from ..codec.zones import decode_with_zones, with_named_zone
 from ..table.keys import key_codec_for_text
-from .schema import NONE, RECORD, VALUES, Field, Member, type_text
 
 #: What decoding raises for arbitrary bytes. The name of a time zone is looked up as a file.
 _DECODING_ERRORS: Final = (

@@ -13,14 +13,11 @@ from msgspec import msgpack
 
 from ..._util.allocator import check_headroom
 from ..context import Moment
-from ..snapshot.chunks import ROW, row
-from ..snapshot.rows import DATASTORE_KEY, MAGIC, Pacer, head_of
+from ..snapshot.framing import DATASTORE_KEY, MAGIC, ROW, ROW_HEADER_BYTES, Pacer, first_row_length, row
 from ..table.byte_table import ByteTable
 from ..table.field import PIECE_ENTRIES, pieces
 from .contents import Contents
 from .schema import Schema, decode_schema
-
-ROW_HEADER_BYTES: Final = 5
 
 
 class _Row(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
@@ -106,40 +103,10 @@ async def paced(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
 # ---- reading ---------------------------------------------------------------------------------------------------------
 
 
-def _first_row_length(data: bytes | bytearray) -> int | None:
-    """Returns None unless the data has a whole row."""
-    length = ROW_HEADER_BYTES + int.from_bytes(data[1:ROW_HEADER_BYTES], "big")
-    return length if length <= len(data) else None
-
-
-def head_if_any(data: bytes) -> dict[str, Any] | None:
-    """Returns None unless the data starts with the head of a class's state. Raises `FormatTooNew`."""
-    try:
-        return head_of(data) if data.startswith(ROW) else None
-    except ValueError, msgspec.MsgspecError:
-        return None
-
-
-async def peek_head(chunks: AsyncIterable[bytes]) -> tuple[dict[str, Any] | None, AsyncIterator[bytes]]:
-    """Returns the result of `head_if_any`, and all of the chunks."""
-    rest, start = aiter(chunks), b""
-    while _first_row_length(start) is None and start[:1] in (b"", ROW):
-        if (chunk := await anext(rest, None)) is None:
-            break
-        start += chunk
-
-    async def all_chunks() -> AsyncIterator[bytes]:
-        yield start
-        while (chunk := await anext(rest, None)) is not None:
-            yield chunk
-
-    return head_if_any(start), all_chunks()
-
-
 def first_schema(start: bytes, rest: Iterator[bytes]) -> Schema:
     """Reads only as many chunks as the schema of a state needs. `start` must have the whole head."""
-    data = start[_first_row_length(start) :]
-    while (length := _first_row_length(data)) is None:
+    data = start[first_row_length(start) :]
+    while (length := first_row_length(data)) is None:
         if (chunk := next(rest, None)) is None:
             raise ValueError("the state of the datastore is incomplete")
         data += chunk
@@ -177,7 +144,7 @@ class ContentsReader:
 
     def _take(self, chunk: bytes) -> Iterator[None]:
         self._buffer += chunk
-        while (length := _first_row_length(self._buffer)) is not None:
+        while (length := first_row_length(self._buffer)) is not None:
             if self._has_ended or not self._buffer.startswith(ROW):
                 raise ValueError("the state of the datastore has unexpected data")
             data = self._buffer[ROW_HEADER_BYTES:length]

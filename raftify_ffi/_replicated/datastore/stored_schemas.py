@@ -5,10 +5,10 @@ from collections.abc import Iterable
 import msgspec
 
 from ..._bridge.recording import Recording
-from ..snapshot.rows import DATASTORE_KEY
+from ..snapshot.framing import DATASTORE_KEY, head_if_any
 from .entries import ENTRY_PREFIX, decode_entry
 from .schema import Schema, decode_schema
-from .snapshots import first_schema, head_if_any
+from .snapshots import first_schema
 
 
 class StoredSchema(msgspec.Struct):

@@ -19,8 +19,9 @@ from ..codec.compare import is_immutable
 from ..codec.defaults import encode_default
 from ..codec.records import class_of
 from ..codec.rows import unconstrained_decoder
+from ..codec.stored_types import NONE, RECORD, VALUES, Field, Member
 from ..codec.type_info import annotation_of
-from .schema import NONE, RECORD, VALUES, Field, Member, flattened
+from .schema import flattened
 from .unknown_value import unreadable_value
 
 _encode: Final = msgpack.Encoder().encode

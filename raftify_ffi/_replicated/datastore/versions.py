@@ -9,7 +9,7 @@ from msgspec import msgpack
 from ..._errors import FormatTooNew, WrongDirectory
 from ..definition.interface import Interface
 from ..machine.class_facts import ClassFacts, TimedParts
-from ..snapshot.rows import DATASTORE_KEY
+from ..snapshot.framing import DATASTORE_KEY
 from .advice import unconverted_text, version_without_migration_text
 from .batch import has_alarm_handler
 from .binding import ALARMS
@@ -22,10 +22,9 @@ _TYPE_DIGITS: Final = 6
 _DEFAULT_DIGITS: Final = 4
 
 
-def datastore_facts(facts: ClassFacts, declared: dict[int, Interface]) -> ClassFacts:
-    """Replaces the facts about the versions that are datastores."""
-    datastores = {version: one for version, one in declared.items() if one.is_datastore}
-    hashes = {version: hash_of(declared, version) for version in datastores}
+def datastore_facts(facts: ClassFacts, datastores: dict[int, Interface]) -> ClassFacts:
+    """Replaces the facts about these versions."""
+    hashes = {version: hash_of(datastores, version) for version in datastores}
     unhandled: TimedParts = {version: [] for version, one in datastores.items() if not has_alarm_handler(one.cls)}
     return dataclasses.replace(
         facts,
@@ -41,12 +40,12 @@ def _identity_of(interface: Interface) -> str:
     return _digest([DATASTORE_KEY, interface.name, interface.version], _IDENTITY_DIGITS)
 
 
-def hash_of(declared: dict[int, Interface], version: int) -> str:
+def hash_of(datastores: dict[int, Interface], version: int) -> str:
     """The rest covers what members must agree on to migrate alike: the types, and then their defaults."""
-    new = declared[version]
+    new = datastores[version]
     types, defaults = _types_of(new), [_with_defaults(new)]
-    before = declared.get(version - 1)
-    if before is not None and before.is_datastore:
+    before = datastores.get(version - 1)
+    if before is not None:
         types += [*_types_of(before), sorted(before.cls.__raftify_retired__)]
         defaults.append(_with_defaults(before))
     return _identity_of(new) + _digest(types, _TYPE_DIGITS) + _digest(defaults, _DEFAULT_DIGITS)
@@ -68,10 +67,8 @@ def _types_of(interface: Interface) -> list[Any]:
     return [schema_of(interface.layout, has_defaults=False), ALARMS in interface.layout.parts]
 
 
-def datastore_for(declared: dict[int, Interface], head: dict[str, Any]) -> Interface | None:
-    """Returns the version for a state with this head, or None if that is deterministic. Raises if there is none."""
-    name, version = head["class"], head["version"]
-    newest, oldest = declared[max(declared)], declared[min(declared)]
+def check_stored_class(newest: Interface, name: str, version: int) -> None:
+    """Raises if a state belongs to another class, or to a later version."""
     if name != newest.name or type(version) is not int:
         raise WrongDirectory(
             f"the cluster's state belongs to the class {name}, but this node's store is {newest.name}; use another "
@@ -82,12 +79,17 @@ def datastore_for(declared: dict[int, Interface], head: dict[str, Any]) -> Inter
             f"the state has version {version} of {name}, but this application only supports up to version "
             f"{newest.version}; deploy the newer application on this node"
         )
-    if version < oldest.version and oldest.is_datastore:
+
+
+def datastore_for(datastores: dict[int, Interface], head: dict[str, Any]) -> Interface:
+    """Returns the version for a state with this head. Raises if there is none."""
+    version = head["version"]
+    check_stored_class(datastores[max(datastores)], head["class"], version)
+    oldest = datastores[min(datastores)]
+    if version < oldest.version:
         raise WrongDirectory(version_without_migration_text(oldest, version, bool(head.get(DATASTORE_KEY))))
 
-    interface = declared.get(version)
-    if interface is None or not interface.is_datastore:
-        return None
+    interface = datastores[version]
     if not head.get(DATASTORE_KEY):
         raise WrongDirectory(unconverted_text(interface))
     return interface.in_format(head["format"])

@@ -29,7 +29,7 @@ from ..restored import is_lost
 from ..table.field import TableBackedMapping, TableType
 from ..table.index_markers import reject_misplaced_index, split_indexes
 from .atomic_classes import first_atomic_version, is_alarms, takes_atomic_keyword
-from .class_rules import ClassRules
+from .class_rules import ClassRules, rules_of
 from .datastore_hints import Benefit, are_rejected_only_for_any, derives_from_kit_class
 from .direct_calls import wrap_methods
 from .format_markers import Added, Derived, Removed
@@ -367,7 +367,7 @@ def _look_at(cls: type[Any], declared: Declared) -> dict[int, Interface]:
     """Returns the interfaces of all versions that the class covers, oldest first."""
     layout = _layout_of(cls)
     older = {} if declared.before is None else versions_of(declared.before)
-    return older | cls.__raftify_rules__.own_versions(cls, layout, max(older, default=0))
+    return older | rules_of(cls).own_versions(cls, layout, max(older, default=0))
 
 
 def _ours(cls: type[Any]) -> TypeError:

@@ -7,12 +7,11 @@ restart, or if its hash differs. That difference has been reported, and later sl
 
 import asyncio
 import time
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Final
 
 from ..._apply.digest_slice import FINER_PREFIX, DigestSlice, short_hash
 from ..._model.digests import StateDigest
-from ..definition.interface import Interface
-from ..formats import NEWEST_FORMAT
 from .walk import Pause, StateWalk
 
 #: Nodes compare their states only while they all have the same number.
@@ -27,7 +26,8 @@ _SLICE_OVERHEAD_S: Final = 0.0007
 class ClassDigests:
     """Hashes the slices of one node's state."""
 
-    def __init__(self) -> None:
+    def __init__(self, new_walk: Callable[[], StateWalk]) -> None:
+        self._new_walk = new_walk
         self._walk: StateWalk | None = None
         self._last_slice = DigestSlice(b"")
         #: The hash of all slices of the pass so far.
@@ -42,11 +42,7 @@ class ClassDigests:
             self._walk.close()
         self._walk, self._last_slice = None, DigestSlice(b"")
 
-    def new_walk(self, interface: Interface, state: Any) -> StateWalk:
-        # In every library format, objects hold the fields of the newest one.
-        return StateWalk(interface.in_format(NEWEST_FORMAT), state)
-
-    async def digest(self, interface: Interface, state: Any, cursor: bytes) -> StateDigest:
+    async def digest(self, cursor: bytes) -> StateDigest:
         """Hashes the next slice. Commands must wait until this returns."""
         if cursor.startswith(FINER_PREFIX):
             return self._last_slice.finer(cursor)
@@ -56,7 +52,7 @@ class ClassDigests:
         # The walk is only put back after a complete slice, so that an exception ends this node's pass.
         walk, self._walk = self._walk, None
         if not cursor:
-            walk, self._chain, self._is_sorting = self.new_walk(interface, state), b"", False
+            walk, self._chain, self._is_sorting = self._new_walk(), b"", False
         elif walk is None:
             return StateDigest(None)
         self._last_slice = DigestSlice(cursor)

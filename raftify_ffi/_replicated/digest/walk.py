@@ -23,7 +23,6 @@ from ..._apply.digest_slice import DigestSlice, Labeler, short_hash
 from ..._util.canonical import SETS
 from ..._util.collector import untracked_chunks
 from ..codec.table_types import TableBacked
-from ..definition.interface import Interface
 from ..table.table_dict import stored_attribute
 from .values import LENGTH_WEIGHT_SHIFT, MISSING, SEQUENCES, Canonicalizer, TooHeavy, encoded, shown
 
@@ -70,11 +69,11 @@ def _item_at(container: Any, index: int) -> Any:
     return container[index] if isinstance(container, SEQUENCES) and index < len(container) else MISSING
 
 
-def _attribute_at(container: Any, name: str) -> Any:
+def attribute_at(container: Any, name: str) -> Any:
     return stored_attribute(container, name, MISSING)
 
 
-def _fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
+def fetch_child(fetch: Fetch, child: Child, key: Any) -> Any:
     return child(fetch(), key)
 
 
@@ -95,25 +94,7 @@ def _copied(keys: Iterable[Any], count: int, is_reversed: bool = False) -> Gener
 class StateWalk:
     """One pass over a state. Call `begin_slice`, then advance `steps` until it pauses."""
 
-    def __init__(self, interface: Interface, state: Any) -> None:
-        part_fields: dict[type, set[str]] = {part.cls: set() for part in interface.parts.values()}
-        for name, parent in interface.places():
-            if parent:
-                part_fields[interface.parts[parent].cls].add(name.rpartition(".")[2])
-        hidden = [one for field in interface.fields.values() for one in field.own.hidden]
-        # The fields of a dict of parts are covered by that dict.
-        fields: dict[str, Fetch] = {}
-        fetchers: dict[str, Fetch] = {"": lambda: state}
-        for name, parent in sorted(interface.places()):
-            if parent in fetchers:
-                fetch = partial(_fetch_child, fetchers[parent], _attribute_at, name.rpartition(".")[2])
-                if name in interface.parts and interface.parts[name].key is None:
-                    fetchers[name] = fetch
-                else:
-                    fields[f"{interface.name}.{name}"] = fetch
-        self._begin(Canonicalizer(part_fields, hidden), fields)
-
-    def _begin(self, canonicalizer: Canonicalizer, fields: dict[str, Fetch]) -> None:
+    def __init__(self, canonicalizer: Canonicalizer, fields: dict[str, Fetch]) -> None:
         """`fields` says how to fetch each field, by its label."""
         self._values, self._fields = canonicalizer, fields
         values = (fetch() for fetch in self._fields.values())
@@ -185,7 +166,7 @@ class StateWalk:
             header, contents = "string", self._pieces(path, bytes(value) if isinstance(value, bytearray) else value)
         elif (names := self._values.fields_of(type(value))) is not None:
             header = self._values.tag_of(value)
-            contents = self._children(lambda at: f"{path}.{at}", fetch, names, _attribute_at, depth)
+            contents = self._children(lambda at: f"{path}.{at}", fetch, names, attribute_at, depth)
         else:
             header, contents = self._whole(value)[0], None
         del value
@@ -206,7 +187,7 @@ class StateWalk:
     def _children(self, label: Labeler, fetch: Fetch, keys: Iterable[Any], child: Child, depth: int) -> Steps:
         values, container = self._values, fetch()
         # Nodes may declare the fields of a record under different attribute names, so only their order counts.
-        is_record = child is _attribute_at
+        is_record = child is attribute_at
         for key in keys:
             self._visited_entries += depth == 1
             values.allowance = _MAX_ENTRY_WEIGHT
@@ -217,7 +198,7 @@ class StateWalk:
             if not pair:
                 canonical_key, weight = self._whole(key)
                 self._room -= weight + _MAX_ENTRY_WEIGHT
-                inner = partial(_fetch_child, fetch, child, key)
+                inner = partial(fetch_child, fetch, child, key)
                 yield from self._expand(label(key), None if is_record else canonical_key, inner, depth)
                 container = fetch()
             elif self._add(label, key, (depth, pair), _MAX_ENTRY_WEIGHT - values.allowance):

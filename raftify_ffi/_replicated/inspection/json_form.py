@@ -14,7 +14,7 @@ from msgspec import Raw, msgpack
 from ..._util.models import UNSET_KEY
 from ..codec.json_type import MAX_DEPTH
 from ..codec.model_marks import DEFAULTS_KEY, GENERIC_KEY
-from ..datastore.schema import NONE, RECORD, VALUES, VARIABLE_TUPLE, Member, type_text
+from ..codec.stored_types import NONE, RECORD, VALUES, VARIABLE_TUPLE, Member, type_text
 from .json_scalars import TEXT_FORMS, Choices, DecimalNumber, Float, Int, MemberForm, WholeNumber
 from .json_text import InvalidValue, UnknownField, at, quoted
 from .untyped import decode_untyped

@@ -6,8 +6,8 @@ from functools import cached_property, partial
 from typing import Any, Final
 from uuid import UUID
 
+from ..codec.stored_types import Member, type_text
 from ..codec.zones import decode_with_zones
-from ..datastore.schema import Member, type_text
 from ..table.keys import KeyCodec, decode_text, encode_text, key_codec_for_text
 from .json_form import json_form, show_untyped
 from .json_scalars import SURROGATE, as_base64, from_base64, is_base64

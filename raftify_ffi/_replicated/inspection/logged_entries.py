@@ -7,8 +7,8 @@ import msgspec
 
 from ..datastore.entries import ENTRY_PREFIX, Entry, decode_entry
 from ..datastore.schema import Schema, decode_schema
-from ..datastore.snapshots import first_schema, head_if_any
-from ..snapshot.rows import DATASTORE_KEY
+from ..datastore.snapshots import first_schema
+from ..snapshot.framing import DATASTORE_KEY, head_if_any
 from .json_form import show_untyped
 from .json_scalars import as_base64
 from .stored_field import StoredField

@@ -2,17 +2,14 @@
 
 import io
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import IO, NamedTuple
 
 from ..._bridge.recording import Activation, Recording
 from ..._errors import WrongDirectory
 from ..._model.store import Applied
-from ..datastore.entries import ENTRY_PREFIX, decode_entry
-from ..datastore.snapshots import head_if_any
-from ..snapshot.chunks import ROW
-from .log_changes import LogChanges
-from .stored_state import StoredState
+from ..snapshot.framing import head_if_any
+from .stored_state import StoredState, open_state
 
 
 class RecordedState(NamedTuple):
@@ -39,24 +36,14 @@ def recorded_state(recording: Recording, source: str, *, applies_log: bool) -> I
             index, file = _initial_state(entries, source)
         else:
             file = stack.enter_context(open(recording.snapshot, "rb", closefd=False))
-        state = StoredState(file, source)
+        state = open_state(file, source)
 
         later = (one for one in recording.changes if one.index > index and one.number > state.version)
         activation = next(later, None)
-        is_applied = applies_log and state.is_datastore and activation is None
-        changes = stack.enter_context(closing(LogChanges())) if is_applied else None
-
-        commands = 0
-        for data, _ in entries:
-            # A node rejects a second initial state, and a datastore's call that no leader has run.
-            is_command = data.startswith(ENTRY_PREFIX) if state.is_datastore else not data.startswith(ROW)
-            commands += is_command
-            if is_command and changes is not None:
-                changes.apply(decode_entry(data))
-
-        if changes is not None:
-            state.add_changes(changes)
-        yield RecordedState(state, index, is_initial, commands, activation, is_applied)
+        commands = (data for data, _ in entries if state.is_command(data))
+        applied = state.apply_log(commands, stack) if applies_log and activation is None else None
+        count = sum(1 for _ in commands) if applied is None else applied
+        yield RecordedState(state, index, is_initial, count, activation, applied is not None)
 
 
 def _initial_state(entries: Iterator[tuple[bytes, Applied]], source: str) -> tuple[int, IO[bytes]]:

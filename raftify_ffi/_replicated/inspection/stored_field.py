@@ -3,7 +3,7 @@
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from ..datastore.schema import RECORD, TABLE, Member, type_text
+from ..codec.stored_types import RECORD, TABLE, Member, type_text
 from .json_form import JsonForm, json_form
 from .json_keys import KeyForm
 from .type_texts import members_of_text

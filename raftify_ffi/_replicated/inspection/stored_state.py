@@ -4,8 +4,10 @@ It keeps only the positions of the state's pieces in memory, and reads one piece
 """
 
 import os
+from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import ExitStack, closing
 from typing import IO, Any, Final, NamedTuple
 
 import msgspec
@@ -13,10 +15,10 @@ from msgspec import msgpack
 
 from ..._errors import CorruptData, WrongDirectory
 from ..codec.additions import Default, fill
+from ..datastore.entries import ENTRY_PREFIX, decode_entry
 from ..datastore.schema import decode_schema
-from ..datastore.snapshots import ROW_HEADER_BYTES, FieldRow, SchemaRow, TableRows, decode_row, head_if_any
-from ..snapshot.chunks import ROW
-from ..snapshot.rows import DATASTORE_KEY
+from ..datastore.snapshots import FieldRow, SchemaRow, TableRows, decode_row
+from ..snapshot.framing import DATASTORE_KEY, ROW, ROW_HEADER_BYTES, head_if_any
 from .log_changes import LogChanges
 from .stored_field import Row, StoredField
 from .untyped import decode_untyped
@@ -43,63 +45,62 @@ class TableSize(NamedTuple):
     size: int
 
 
-class StoredState:
+def open_state(file: IO[bytes], source: str) -> StoredState:
+    """`source` names the file in errors. Raises `WrongDirectory` unless the file has the state of a class."""
+    end = file.seek(0, os.SEEK_END)
+    file.seek(0)
+    start = file.read(ROW_HEADER_BYTES)
+    if start.startswith(ROW):
+        start += file.read(min(int.from_bytes(start[1:], "big"), end))
+
+    if not start:
+        raise WrongDirectory(f"{source} has no state yet; use a later backup")
+    if (head := head_if_any(start)) is None:
+        raise WrongDirectory(
+            f"{source} does not hold the state of a replicated class, so it has no tables; for SQL, use "
+            "`raftify_cli sql` or `raftify_cli snapshot export`"
+        )
+    reader = _DatastoreState if head.get(DATASTORE_KEY) else _ObjectState
+    return reader(file, source, head, len(start))
+
+
+class StoredState(ABC):
     """The state of any class. It leaves out the kit's parts and the alarms."""
 
-    def __init__(self, file: IO[bytes], source: str) -> None:
-        """`source` names the file in errors. Raises `WrongDirectory` unless the file has the state of a class."""
+    def __init__(self, file: IO[bytes], source: str, head: dict[str, Any], offset: int) -> None:
+        """The pieces begin at `offset`."""
         self._file, self._source = file, source
         self._end = file.seek(0, os.SEEK_END)
         #: The offsets of each field's pieces.
         self._pieces: dict[str, list[int]] = defaultdict(list)
-        self._changes: LogChanges | None = None
 
-        head, offset = self._read_head()
+        self._head = head
         self.class_name: str = head["class"]
         self.version: int = head["version"]
-        self.is_datastore = bool(head.get(DATASTORE_KEY))
-        self.kind = "datastore" if self.is_datastore else "atomic" if head.get("atomic") else "deterministic"
-
         self.fields = _own_fields(head["fields"])
-        #: The encoded defaults of the fields that a log may have added.
-        self._defaults: dict[str, bytes] = {}
         self._row_defaults = msgspec.convert(head.get("row_defaults", {}), dict[str, list[Default]])
-        self._find_pieces(offset)
+        while self._note_piece(data := self._read(offset), offset):
+            offset += ROW_HEADER_BYTES + len(data)
         self.fields = {name: field for name, field in self.fields.items() if self._is_readable(field)}
+
+    @property
+    @abstractmethod
+    def kind(self) -> str:
+        """The kind of class, as admins see it."""
+
+    @abstractmethod
+    def is_command(self, entry: bytes) -> bool:
+        """Whether a node with this state would apply a log entry."""
+
+    @abstractmethod
+    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> int | None:
+        """Includes these entries until `stack` closes, and returns their number. None if that needs the class."""
 
     # ---- opening -----------------------------------------------------------------------------------------------------
 
-    def _read_head(self) -> tuple[dict[str, Any], int]:
-        self._file.seek(0)
-        start = self._file.read(ROW_HEADER_BYTES)
-        if start.startswith(ROW):
-            start += self._file.read(min(int.from_bytes(start[1:], "big"), self._end))
-
-        if not start:
-            raise WrongDirectory(f"{self._source} has no state yet; use a later backup")
-        if (head := head_if_any(start)) is None:
-            raise WrongDirectory(
-                f"{self._source} does not hold the state of a replicated class, so it has no tables; for SQL, use "
-                "`raftify_cli sql` or `raftify_cli snapshot export`"
-            )
-        return head, len(start)
-
-    def _find_pieces(self, offset: int) -> None:
-        while True:
-            data = self._read(offset)
-            piece = decode_row(data) if self.is_datastore else _read_piece(data)
-            if piece is None:
-                return
-
-            if isinstance(piece, SchemaRow):
-                self._use_schema(piece.data)
-            elif isinstance(piece, TableRows):
-                self._pieces[piece.table].append(offset)
-            elif isinstance(piece, FieldRow):
-                self._pieces[piece.name].append(offset)
-            elif isinstance(piece, tuple):
-                self._pieces[piece[0]].append(offset)
-            offset += ROW_HEADER_BYTES + len(data)
+    @abstractmethod
+    def _note_piece(self, data: bytes, offset: int) -> bool:
+        """Returns False for the end of the state."""
 
     def _read(self, offset: int) -> bytes:
         self._file.seek(offset)
@@ -109,11 +110,6 @@ class StoredState:
             raise CorruptData(f"{self._source}: the state of {self.class_name} is incomplete; use another copy")
         return self._file.read(length)
 
-    def _use_schema(self, encoded: bytes) -> None:
-        fields = decode_schema(encoded).fields
-        self.fields = {one.name: StoredField(one.name, one.type) for one in fields}
-        self._defaults = {one.name: one.default for one in fields if one.default is not None}
-
     def _is_readable(self, field: StoredField) -> bool:
         if not field.is_table:
             return field.name in self._pieces  # otherwise it is a part without fields
@@ -122,31 +118,14 @@ class StoredState:
         first = next(self.rows(field), None)
         return first is None or len(first.data) == 1 or first.data[0] >= 0x80
 
-    def add_changes(self, changes: LogChanges) -> None:
-        """Makes a datastore's state include its log."""
-        self._changes = changes
-        if changes.schema is not None:
-            self._use_schema(changes.schema)
-
     # ---- reading -----------------------------------------------------------------------------------------------------
 
+    @abstractmethod
     def value(self, field: StoredField) -> Any:
         """Returns the value of a field that is not a table, as JSON."""
-        if self.is_datastore:
-            return field.value.to_json(self._encoded_value(field.name))
 
-        first, *others = self._pieces[field.name]
-        value = self._decoded_piece(first)
-        for offset in others:
-            _join(value, self._decoded_piece(offset))
-        return field.value.show(value)
-
-    def _encoded_value(self, name: str) -> bytes:
-        if self._changes is not None and name in self._changes.fields:
-            return self._changes.fields[name]
-        for offset in self._pieces[name]:
-            return bytes(decode_row(self._read(offset)).data)
-        return self._defaults[name]
+    @abstractmethod
+    def _size_of_value(self, field: StoredField) -> int: ...
 
     def _decoded_piece(self, offset: int) -> Any:
         """In every kind of state, a piece's last item has the contents."""
@@ -156,13 +135,6 @@ class StoredState:
         self, field: StoredField, low: bytes = b"", high: bytes | None = None, *, reverse: bool = False
     ) -> Iterator[Row]:
         """Yields the rows from the key `low` to before `high`. Within a dict of parts, it does so for each part in turn."""
-        rows = self._snapshot_rows(field, low, high, reverse)
-        if self._changes is None or field.name not in self._changes.changed_tables:
-            return rows
-        pairs = (row[:2] for row in rows)
-        return (Row(*pair) for pair in self._changes.applied_to(pairs, field.name, low, high, reverse))
-
-    def _snapshot_rows(self, field: StoredField, low: bytes, high: bytes | None, reverse: bool) -> Iterator[Row]:
         in_order: Any = reversed if reverse else iter
         defaults = self._row_defaults.get(field.name, [])
 
@@ -185,10 +157,100 @@ class StoredState:
                 size += len(row.key) + len(row.data)
             return TableSize(rows, size)
 
-        if self.is_datastore:
-            return TableSize(0, len(self._encoded_value(field.name)))
+        return TableSize(0, self._size_of_value(field))
+
+
+class _ObjectState(StoredState):
+    """The state of a deterministic or an atomic class."""
+
+    @property
+    def kind(self) -> str:
+        return "atomic" if self._head.get("atomic") else "deterministic"
+
+    def is_command(self, entry: bytes) -> bool:
+        return not entry.startswith(ROW)  # a node rejects a second initial state
+
+    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> None:
+        return None
+
+    def _note_piece(self, data: bytes, offset: int) -> bool:
+        piece = _read_piece(data)
+        if piece is not None:
+            self._pieces[piece[0]].append(offset)
+        return piece is not None
+
+    def value(self, field: StoredField) -> Any:
+        first, *others = self._pieces[field.name]
+        value = self._decoded_piece(first)
+        for offset in others:
+            _join(value, self._decoded_piece(offset))
+        return field.value.show(value)
+
+    def _size_of_value(self, field: StoredField) -> int:
         pieces = (_read_piece(self._read(offset)) for offset in self._pieces[field.name])
-        return TableSize(0, sum(len(piece[1]) for piece in pieces if piece is not None))
+        return sum(len(piece[1]) for piece in pieces if piece is not None)
+
+
+class _DatastoreState(StoredState):
+    _changes: LogChanges | None = None
+    #: The encoded defaults of the fields that a log may have added.
+    _defaults: Mapping[str, bytes] = {}
+
+    @property
+    def kind(self) -> str:
+        return "datastore"
+
+    def is_command(self, entry: bytes) -> bool:
+        return entry.startswith(ENTRY_PREFIX)  # a node rejects a call that no leader has run
+
+    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> int:
+        changes = stack.enter_context(closing(LogChanges()))
+        count = 0
+        for data in commands:
+            changes.apply(decode_entry(data))
+            count += 1
+
+        self._changes = changes
+        if changes.schema is not None:
+            self._use_schema(changes.schema)
+        return count
+
+    def _note_piece(self, data: bytes, offset: int) -> bool:
+        piece = decode_row(data)
+        if isinstance(piece, SchemaRow):
+            self._use_schema(piece.data)
+        elif isinstance(piece, TableRows):
+            self._pieces[piece.table].append(offset)
+        elif isinstance(piece, FieldRow):
+            self._pieces[piece.name].append(offset)
+        return piece is not None
+
+    def _use_schema(self, encoded: bytes) -> None:
+        fields = decode_schema(encoded).fields
+        self.fields = {one.name: StoredField(one.name, one.type) for one in fields}
+        self._defaults = {one.name: one.default for one in fields if one.default is not None}
+
+    def value(self, field: StoredField) -> Any:
+        return field.value.to_json(self._encoded_value(field.name))
+
+    def _size_of_value(self, field: StoredField) -> int:
+        return len(self._encoded_value(field.name))
+
+    def _encoded_value(self, name: str) -> bytes:
+        if self._changes is not None and name in self._changes.fields:
+            return self._changes.fields[name]
+        for offset in self._pieces[name]:
+            return bytes(decode_row(self._read(offset)).data)
+        return self._defaults[name]
+
+    def rows(
+        self, field: StoredField, low: bytes = b"", high: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[Row]:
+        rows = super().rows(field, low, high, reverse=reverse)
+        if self._changes is None or field.name not in self._changes.changed_tables:
+            return rows
+        pairs = (row[:2] for row in rows)
+        return (Row(*pair) for pair in self._changes.applied_to(pairs, field.name, low, high, reverse))
 
 
 def _own_fields(texts: dict[str, str]) -> dict[str, StoredField]:

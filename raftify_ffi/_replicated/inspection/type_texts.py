@@ -3,8 +3,8 @@
 from typing import Final
 
 from ..._util.models import UNSET_KEY
+from ..codec.stored_types import NONE, RECORD, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
 from ..codec.type_syntax import Named, Record, TypeSyntax, Value, parse_type
-from ..datastore.schema import NONE, RECORD, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
 
 _BOOLS: Final = {"true": True, "false": False}
 

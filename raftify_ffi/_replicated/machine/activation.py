@@ -7,11 +7,12 @@ state's head records its actual version, which is still the old one if the upgra
 
 import asyncio
 import traceback
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol
 
 from ..._apply.faults import LocalFault, is_node_fault
+from ..._model.store_interface import StoreFacts
 from ..._util.allocator import reserve
 from ..._util.collector import untracked_chunks
 from ..codec.stepwise import Steps
@@ -24,11 +25,9 @@ from ..definition.upgrades import has_upgrade
 from ..formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT, ZONED_ROW_FORMAT
 from ..size.estimate import StateSize
 from ..snapshot.read_back import ReadBack
-from ..snapshot.rows import captured
 from ..versions.class_checks import enums_of
 from ..versions.history import Versions
 from ..versions.moved_zones import may_move_zones_to_rows, replaces_field_with_times
-from .class_facts import ClassFacts
 from .host import MachineHost
 from .next_state import NextState, replace_attributes, stays_active
 from .row_defaults import use_row_defaults
@@ -48,16 +47,20 @@ class Upgradable(Protocol):
     state: Replicated
     versions: Versions
     has_begun: bool
-    facts: ClassFacts
     node_host: MachineHost
     snapshot_is_due: asyncio.Event
     size: StateSize
+
+    @property
+    def facts(self) -> StoreFacts: ...
 
     def object_for(self, interface: Interface) -> Any: ...
 
     def enter(self, interface: Interface, state: Any) -> None: ...
 
-    async def reload(self, chunks: AsyncIterator[bytes]) -> None: ...
+    def open_added_fields(self, new: Interface) -> Steps: ...
+
+    async def reload(self, read_back: ReadBack) -> None: ...
 
 
 class Activation:
@@ -199,7 +202,8 @@ class Activation:
             with reserve():
                 old, versions, moment = machine.interface, machine.versions, self._moment
                 calls = machine.node_host.mistake_checks.call_checks(new)
-                await NextState(old, new, machine.state, versions, moment, log, self._before_method, calls).build(state)
+                attempt = NextState(old, new, machine.state, versions, moment, log, self._before_method, calls)
+                await attempt.build(state, machine.open_added_fields(new))
         except Exception as error:
             traceback.clear_frames(error.__traceback__)  # they hold the half-built state
             if initial is not None:
@@ -246,11 +250,9 @@ class Activation:
 
     async def _reload(self) -> None:
         """Has the side effects of an older release's undo, which separates shared objects, for example."""
-        machine, moment = self._machine, self._moment
         # The next snapshot reports an invalid state. Stopping for it would stop every node.
         with _failure_stops_node(), suppress(TypeError):
-            chunks = await captured(self._read_back(), machine.state, moment.index, moment.now, machine.versions)
-            await machine.reload(chunks)
+            await self._machine.reload(self._read_back())
 
 
 @contextmanager

@@ -10,10 +10,6 @@ from dataclasses import dataclass, field
 from ..._errors import InvalidConfig
 from ..._model.store import Applied
 from ..._util.latch import Latch
-from ..definition.interface import Interface
-from ..definition.replicated import Replicated, check_fields
-from ..snapshot.read_back import CORRECTION_ADVICE
-from ..snapshot.rows import whole
 
 
 @dataclass
@@ -33,18 +29,6 @@ class Bootstrap:
     rejected: Latch[InvalidConfig] = field(default_factory=Latch)
     #: Lets tasks wait until `Machine.has_begun` is true.
     begun: Latch[None] = field(default_factory=Latch)
-
-    @classmethod
-    def of(cls, state: Replicated, interface: Interface) -> Bootstrap:
-        """Offers an object that has just run `__init__`. Raises `TypeError` if a snapshot cannot hold it."""
-        check_fields(state, interface)
-        lost: dict[str, str] = {}
-        try:
-            entry = whole(interface, state, lost)
-        except TypeError as error:  # no command can run yet
-            problem = str(error).removesuffix(CORRECTION_ADVICE)
-            raise TypeError(f"{problem}; change the value that __init__ sets, or the annotation") from None
-        return cls(entry, [f"after __init__, {text}" for text in lost.values()])
 
     def finish(self) -> None:
         """Called when the machine has received a state."""

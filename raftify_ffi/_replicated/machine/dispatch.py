@@ -13,7 +13,7 @@ from ..definition.interface import Interface
 from ..definition.part_paths import PartMethod, Recent, ResolvedPath
 from ..definition.signature import Signature, wrong_call
 from ..formats import HEADROOM_FORMAT, INTERNAL_CALL_FORMAT, INTERNAL_PREFIX
-from ..snapshot.chunks import ROW
+from ..snapshot.framing import ROW
 from ..versions.history import Versions
 from .code_checks import command_name
 

@@ -24,7 +24,8 @@ from ..codec.additions import IN_MODEL, Addition, Path
 from ..codec.coders import decoder
 from ..codec.compare import field_names, identical, is_frozen, is_model_class
 from ..codec.records import FieldWrapper
-from ..context import RUNNING, attributes_of
+from ..codec.stepwise import Steps
+from ..context import RUNNING, Moment, attributes_of
 from ..definition.interface import Interface
 from ..formats import EXACT_MODEL_FORMAT
 from ..snapshot.parts import owners
@@ -126,6 +127,12 @@ class _Guard(FieldWrapper):
             self.replaced.__delete__(instance)
         elif instance.__dict__.pop(self._name, _MISSING) is _MISSING:
             raise AttributeError(self._name)
+
+
+def open_added_fields(old: Interface, new: Interface, state: Any, moment: Moment) -> Steps:
+    """Prepares an activation. Returns the drafts for its methods, or None if the new version lacks no fields."""
+    yield from reset_added_fields(old, state)
+    return Drafts(new.version, moment._format) if guard_fields(new) else None
 
 
 def reset_added_fields(old: Interface, state: Any) -> Iterator[None]:

@@ -31,7 +31,6 @@ from ..table.table_dict import stored_attribute
 from ..versions.class_checks import problems_of_upgrade
 from ..versions.history import Versions
 from .field_access import FieldAccess
-from .inactive_fields import Drafts, guard_fields, reset_added_fields
 from .mistake_checks import CallChecks
 from .row_defaults import row_defaults
 from .slices import Slices
@@ -66,21 +65,20 @@ class NextState:
         self._slices = Slices()
         self._access = FieldAccess(old, new, moment, log)
         self._postpones_tables = new.format >= ASSIGNED_TABLE_FORMAT and self._access.is_observable
-        self._drafts: Drafts | None = None
+        self._drafts: Any = None
         #: What `self.raft.version` shows. `upgrade` runs in the old version, and hooks in the new one.
         self._version = old.version
 
-    async def build(self, state: Any) -> None:
+    async def build(self, state: Any, open_added_fields: Steps) -> None:
         """Fills in an object of the new class, which may be the old state, and records the switch in
-        `versions`. If this raises, the old version stays active.
+        `versions`. If this raises, the old version stays active. `open_added_fields` is from `Upgradable`.
         """
         old, new, versions = self._old, self._new, self._versions
         strict = new.format >= STRICT_UPGRADE_FORMAT
         if strict and (problems := problems_of_upgrade(old, new, versions.strict)):
             raise stays_active(old, problems[0])
 
-        await self._slices.run(reset_added_fields(old, self._old_state))
-        self._drafts = Drafts(new.version, self._moment._format) if guard_fields(new) else None
+        self._drafts = await self._slices.run(open_added_fields)
         # The values of a lenient version have never had the strict check.
         if new.format < TOUCHED_FIELDS_FORMAT or not versions.strict or not self._access.is_observable:
             await self._slices.run(self._access.touch(self._access.names))

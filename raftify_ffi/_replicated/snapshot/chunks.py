@@ -23,12 +23,11 @@ from ..codec.widening import unchanged
 from ..definition.layout import Field
 from ..formats import SPLIT_VALUE_FORMAT
 from .columns import Build, Columns, TooLarge
+from .framing import ROW, row
 from .hooks import check_hook, has_hook
 from .parts import PartValues, nested, owners, value_of
 from .read_back import ReadBack
 
-#: The first byte of every row.
-ROW: Final = b"\xc6"
 #: The limits of a batch: its objects, and the total length of its strings and bytes.
 BATCH_OBJECTS: Final = 4096
 BATCH_BYTES: Final = 1 << 18
@@ -51,10 +50,6 @@ _Segment = bytes | Callable[[bool], Iterable[bytes]]
 Job = Iterable[bytes]
 #: The items of a container: its keys and values if it is a dict, otherwise only its values.
 _Source = Sequence[Iterable[Any]]
-
-
-def row(value: bytes) -> bytes:
-    return ROW + len(value).to_bytes(4, "big") + value
 
 
 def capture(read_back: ReadBack, field: Field, state: Any, *, with_packed_rows: bool = True) -> Iterator[Job]:

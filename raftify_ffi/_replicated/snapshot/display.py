@@ -7,8 +7,7 @@ from msgspec import msgpack
 
 from ..._model.call_format import read_call, split_headroom
 from ..formats import INTERNAL_PREFIX
-from .chunks import ROW
-from .rows import head_of
+from .framing import ROW, head_of
 
 
 def shown(entry: bytes) -> dict[str, Any] | None:

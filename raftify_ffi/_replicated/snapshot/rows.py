@@ -1,5 +1,4 @@
-"""The serialized state: a sequence of rows, each a MessagePack `bin 32` value. The head comes first, then the fields
-(large ones in pieces), and finally a nil.
+"""The serialized state of a deterministic class: the head, then the fields (large ones in pieces), and finally a nil.
 
 Commands wait while the fields are captured, and continue while they are encoded and verified (`chunks.py`).
 No step blocks the event loop for more than a few milliseconds.
@@ -23,23 +22,15 @@ from ..definition.datastore_hints import Benefit, with_hint
 from ..definition.hashes import read_description, written_description
 from ..definition.interface import Interface, in_format
 from ..definition.replicated import versions_of
-from ..formats import NEWEST_FORMAT
 from ..index_gaps import IndexGap
 from ..versions.class_checks import Enums, enums_of, renumbered
 from ..versions.history import Versions
 from ..versions.schema import Change, Schema, keeps_fields, listed, schema_changes, schema_of
-from .chunks import ROW, Job, capture, chunks_of, row
+from .chunks import Job, capture, chunks_of
+from .framing import DATASTORE_KEY, MAGIC, ROW, Pacer, foreign_state_error, head_of, row
 from .loader import Filling
 from .read_back import ReadBack
 
-MAGIC: Final = "raftify"
-#: The key that marks the head of a datastore's state, which `datastore/snapshots.py` reads.
-DATASTORE_KEY: Final = "datastore"
-#: The keys that the head of a state always has.
-_REQUIRED_HEAD_KEYS: Final = frozenset(("class", "version", "fields", "commands", "index", "time"))
-
-#: How many seconds snapshot work may run before it yields to the event loop.
-_YIELD_INTERVAL_S: Final = 0.004
 #: After a pause, the commands that have waited get this long before the encoding competes with them.
 _HEAD_START_S: Final = 0.01
 
@@ -58,23 +49,6 @@ def head(interface: Interface, index: int, now: float, versions: Versions, gaps:
     return row(msgpack.encode([MAGIC, interface.format, facts]))
 
 
-def head_of(state: bytes) -> dict[str, Any]:
-    """Parses the head of a serialized state, and adds its library format under `format`. Raises `ValueError` if the
-    bytes are not a state, and `FormatTooNew` for a state from a later release.
-    """
-    read = msgpack.decode(state[5 : 5 + int.from_bytes(state[1:5], "big")])
-    if not (isinstance(read, list) and len(read) >= 2 and read[0] == MAGIC and isinstance(read[1], int)):
-        raise ValueError("the data does not start with a state header")
-    if read[1] > NEWEST_FORMAT:
-        raise FormatTooNew(
-            f"the state was written by a newer release of raftify_ffi (format {read[1]}; this release supports up to "
-            f"{NEWEST_FORMAT}); upgrade raftify_ffi"
-        )
-    if len(read) != 3 or not isinstance(read[2], dict) or not read[2].keys() >= _REQUIRED_HEAD_KEYS:
-        raise ValueError("the state header is incomplete")
-    return {**read[2], "format": max(read[1], 1)}
-
-
 def whole(interface: Interface, state: Any, changes: dict[str, str] | None = None) -> bytes:
     """Serializes an initial state in a single step. It uses library format 1, which every member can read. Values that
     would lose data are described in `changes`.
@@ -84,18 +58,6 @@ def whole(interface: Interface, state: Any, changes: dict[str, str] | None = Non
     versions = Versions.first(in_format(versions_of(interface.cls), 1))
     jobs = (job for field in interface.fields.values() for job in capture(read_back, field, state))
     return head(interface, 0, 0.0, versions) + b"".join(chunks_of(jobs)) + _END_MARKER
-
-
-class Pacer:
-    """Lets other tasks run during long work on the event loop."""
-
-    def __init__(self) -> None:
-        self._rested_at = time.monotonic()
-
-    async def rest(self) -> None:
-        if time.monotonic() - self._rested_at > _YIELD_INTERVAL_S:
-            await asyncio.sleep(0)
-            self._rested_at = time.monotonic()
 
 
 async def snapshot_of(
@@ -185,7 +147,7 @@ class Reading:
             if self._ended and self._filling.is_whole(self.interface):
                 yield from self._filling.finish(self.interface)
         if self.head is None and self._data and not self._data.startswith(ROW):
-            raise self._foreign()
+            raise foreign_state_error(self.interface.cls)
 
     async def take_all(self, chunks: AsyncIterable[bytes]) -> None:
         """Parses a whole snapshot in short steps. Raises `MemoryError` shortly before the process runs out."""
@@ -201,12 +163,6 @@ class Reading:
             data = bytes(view[5:size])
         del self._data[:size]
         return data
-
-    def _foreign(self) -> WrongDirectory:
-        return WrongDirectory(
-            "the stored state was not written by a Replicated class, but this node's store is "
-            f"{self.interface.cls.__name__}; use another log_dir, or run the store that wrote the state"
-        )
 
     def _row(self, contents: bytes) -> None:
         if self.head is None:
@@ -230,7 +186,7 @@ class Reading:
         try:
             theirs = head_of(row)
         except ValueError, msgspec.MsgspecError:
-            raise self._foreign() from None
+            raise foreign_state_error(self.interface.cls) from None
         name, version = theirs["class"], theirs["version"]
         kind = self.interface.cls.__name__
         if name == self.interface.name and isinstance(version, int):

@@ -9,7 +9,7 @@ import pytest
 
 from raftify_ffi import Config, InvalidConfig, Raft, Replicated, Since, command
 from raftify_ffi._node.store_host import StoreHost
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT, until
 
@@ -55,7 +55,7 @@ async def test_a_start_that_is_cancelled_once_the_node_listens_ends_with_a_final
 
 
 async def test_a_cancelled_start_waits_for_its_final_snapshot_to_free_the_directory(build):
-    snapshot = Machine.snapshot
+    snapshot = DeterministicMachine.snapshot
 
     async def slow_snapshot(machine):
         await asyncio.sleep(1.5)
@@ -64,7 +64,7 @@ async def test_a_cancelled_start_waits_for_its_final_snapshot_to_free_the_direct
     async with build(Counter()) as raft:
         await raft.call(Counter.add)
 
-    with mock.patch.object(Machine, "snapshot", slow_snapshot):
+    with mock.patch.object(DeterministicMachine, "snapshot", slow_snapshot):
         await cancel_start(build(Counter(), shutdown_snapshot_timeout=TIMEOUT, request_timeout=1))
 
     async with build(Counter()) as raft:
@@ -94,7 +94,7 @@ async def test_a_node_whose_start_was_cancelled_can_run_again_without_applying_c
         await raft.call(Newer.add_extra)
 
     raft = build(Newer(), shutdown_snapshot_timeout=TIMEOUT)
-    with mock.patch.object(Machine, "snapshot", failing_snapshot):
+    with mock.patch.object(DeterministicMachine, "snapshot", failing_snapshot):
         await cancel_start(raft)
 
     async with raft:
@@ -117,7 +117,7 @@ async def test_a_retried_start_draws_the_same_random_numbers(build):
         number = await raft.call(Draw.draw)
 
     raft = build(Draw(), shutdown_snapshot_timeout=TIMEOUT)
-    with mock.patch.object(Machine, "snapshot", failing_snapshot):
+    with mock.patch.object(DeterministicMachine, "snapshot", failing_snapshot):
         await cancel_start(raft)
 
     async with raft:
@@ -142,7 +142,7 @@ async def test_a_member_that_stops_while_it_restores_takes_a_final_snapshot_or_w
     tmp_path, caplog, is_restore_endless
 ):
     addrs = dict(enumerate(free_addrs(3), 1))
-    restore_chunks = Machine.restore_chunks
+    restore_chunks = DeterministicMachine.restore_chunks
     may_restore = asyncio.Event()
 
     def build(node_id):
@@ -158,7 +158,7 @@ async def test_a_member_that_stops_while_it_restores_takes_a_final_snapshot_or_w
             await member.call(Counter.add)
 
         member = build(3)
-        with mock.patch.object(Machine, "restore_chunks", slow_restore):
+        with mock.patch.object(DeterministicMachine, "restore_chunks", slow_restore):
             starting = asyncio.ensure_future(member.run())
             await raft.call(Counter.add)
             index = raft.status.applied_index
@@ -193,7 +193,7 @@ async def test_a_member_that_stops_while_it_restores_its_whole_log_does_not_warn
         await raft.read()
 
     member = build(2)
-    with mock.patch.object(Machine, "restore_chunks", endless_restore):
+    with mock.patch.object(DeterministicMachine, "restore_chunks", endless_restore):
         starting = asyncio.ensure_future(member.run())
         await is_restoring.wait()
         starting.cancel()

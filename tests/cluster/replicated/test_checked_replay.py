@@ -15,7 +15,7 @@ import pytest
 
 from raftify_ffi import Closed, DirectoryInUse, Raft, RaftError, WrongDirectory
 from raftify_ffi._checks.releases.state_hashes import StateHashes
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, quick_config
 from support.plugins.full_disks import Filler
 from support.polling import until
@@ -250,7 +250,7 @@ async def test_hashes_that_cannot_be_used_refuse_nothing(
     elif loss == "torn":
         host.file.write_bytes(recorded[:100])
     elif loss == "digest version":
-        monkeypatch.setattr(Machine, "digest_version", Machine.digest_version + 1)
+        monkeypatch.setattr(DeterministicMachine, "digest_version", DeterministicMachine.digest_version + 1)
     elif loss == "snapshot":
         async with host.until_crash(old) as raft:
             await raft.snapshot()

@@ -11,7 +11,7 @@ import pytest
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import nodes_in_one_loop
 from support.replicated.objects_input import Shelf, call
 
@@ -35,7 +35,7 @@ class Node:
 
     def __init__(self, restarts: bool) -> None:
         self._restarts = restarts
-        self._machine = Machine(Shelf())
+        self._machine = DeterministicMachine(Shelf())
         self._machine.apply(self._machine.bootstrap.entry, Applied(1, 1, 1.0))
 
     async def outcome(self, entry: bytes, index: int) -> bytes | None:
@@ -49,7 +49,7 @@ class Node:
         if self._restarts:
             pieces = cast("AsyncIterator[bytes]", await self._machine.snapshot())
             state = b"".join([piece async for piece in pieces])
-            self._machine = Machine(Shelf())
+            self._machine = DeterministicMachine(Shelf())
             self._machine.restore(state)
         return answer  # type: ignore[no-any-return]
 

@@ -16,7 +16,7 @@ from raftify_ffi import (
     command,
 )
 from raftify_ffi._replicated.codec.validation import contents
-from raftify_ffi._replicated.snapshot import rows
+from raftify_ffi._replicated.snapshot import framing, rows
 from raftify_ffi._replicated.snapshot.chunks import BATCH_OBJECTS
 from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.snapshot.parts import PartValues
@@ -65,6 +65,7 @@ class WorkClock:
         self.objects = self.most_in_a_turn = 0
         self._patch = monkeypatch.setattr
         self._patch(rows, "time", self)
+        self._patch(framing, "time", self)
         self._count(PartValues, "_values_of", lambda _, parts: len(parts))
         self._count(Columns, "_scalars", lambda _, kind, values, path: len(values))
         self._count(ReadBack, "encode", lambda _, field, codec, value, check: sum(len(o) for _, o in contents(value)))

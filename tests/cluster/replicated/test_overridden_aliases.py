@@ -9,7 +9,7 @@ from pydantic import Field, create_model
 
 from raftify_ffi import Raft, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica, holder_of
@@ -33,7 +33,7 @@ OVERRIDING = user_with(Name, Field(max_length=20))
 async def test_the_error_names_the_cause_and_a_declaration_that_opens_the_state():
     replica = Replica(holder_of(user_of_the_other_pydantic()))
     with pytest.raises(WrongDirectory, match=r"`User\.name` was .* version of pydantic, that is the cause") as error:
-        Machine(holder_of(OVERRIDING)()).restore(await replica.snapshot())
+        DeterministicMachine(holder_of(OVERRIDING)()).restore(await replica.snapshot())
 
     (advised,) = re.findall(r"write `= (Field\(.*?\))`", str(error.value))
     await replica.restart(holder_of(user_with(str, eval(advised))))
@@ -53,7 +53,7 @@ async def test_the_error_names_the_cause_and_a_declaration_that_opens_the_state(
 async def test_pydantic_is_not_blamed_for_a_field_on_which_its_versions_agree(annotation, field):
     snapshot = await Replica(holder_of(user_with(str, Field(max_length=5)))).snapshot()
     with pytest.raises(WrongDirectory, match=r"`User\.name` was") as error:
-        Machine(holder_of(user_with(annotation, field))()).restore(snapshot)
+        DeterministicMachine(holder_of(user_with(annotation, field))()).restore(snapshot)
     assert "pydantic" not in str(error.value)
 
 

@@ -1,8 +1,9 @@
 """A `Replica` that looks for mistakes in its class, as a node does."""
 
 from raftify_ffi._checks.mistakes.finder import MistakeFinder
-from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi._checks.mistakes.shared_objects import check_shared_objects
 from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.machines import new_machine
 
 from .replica import Replica
 
@@ -17,7 +18,7 @@ class CheckedReplica(Replica):
         self._finder.check_handlers(self.machine.declared)
 
     async def check_shared_objects(self) -> None:
-        await self._finder.check_shared_objects(self.state)
+        await check_shared_objects(self.state, self._finder.findings)
 
     def warnings(self) -> list[str]:
         """Returns what was found since the last restart."""

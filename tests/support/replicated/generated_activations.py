@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.replica import Replica
 
 PROGRAM = """
@@ -245,7 +245,7 @@ async def outcome_of(text: str, format: int) -> Outcome:
 
     replica = Replica(module.Old, format=format)
     snapshot = await replica.snapshot()
-    replica.machine = Machine(module.New())
+    replica.machine = DeterministicMachine(module.New())
     replica.machine.restore(snapshot)
     replica.call(module.Old.fill)
     before = await _described(replica)

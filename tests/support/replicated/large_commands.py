@@ -7,14 +7,14 @@ from msgspec import msgpack
 from raftify_ffi import Refused, Replicated
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
 
 MIB = 1 << 20
 
 
-def machine_of(state: Replicated, quota: int | None) -> Machine:
-    machine = Machine(state)
+def machine_of(state: Replicated, quota: int | None) -> DeterministicMachine:
+    machine = DeterministicMachine(state)
     machine.apply(machine.bootstrap.entry, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     machine.size.set_limit(quota, quota is not None)
     return machine
@@ -29,12 +29,12 @@ def write(values: dict[str, bytes | None], name: str = "d", ttl: float = 0) -> b
     return call("Dicts", "write", "dicts", name=name, values=values, versions={}, ttls=ttls)
 
 
-def verdicts(machine: Machine, *commands: bytes, full: bool = False) -> list[Verdict]:
+def verdicts(machine: DeterministicMachine, *commands: bytes, full: bool = False) -> list[Verdict]:
     batch = PrepareBatch([Proposal(one, None) for one in commands], 0.0, 1, NEWEST_FORMAT, full, 0, lambda: None)
     return machine.judge(batch, machine.frees_space)
 
 
-def outcomes(machine: Machine, *commands: bytes, full: bool = False) -> list[object]:
+def outcomes(machine: DeterministicMachine, *commands: bytes, full: bool = False) -> list[object]:
     return [
         "logged"
         if isinstance(one, bytes)

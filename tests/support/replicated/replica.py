@@ -8,9 +8,8 @@ from msgspec import msgpack
 from raftify_ffi import Replicated, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.snapshot.chunks import row
-from raftify_ffi._replicated.snapshot.rows import head_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._replicated.snapshot.framing import head_of, row
 
 
 def as_older_release(state: bytes) -> bytes:
@@ -32,8 +31,8 @@ class Replica:
         entry = getattr(self.machine, "first", None) or self.machine.bootstrap.entry
         self.apply(as_older_release(entry) if legacy else entry)
 
-    def _new_machine(self) -> Machine:
-        return Machine(self._make())
+    def _new_machine(self) -> DeterministicMachine:
+        return DeterministicMachine(self._make())
 
     @property
     def state(self) -> Any:

@@ -24,7 +24,7 @@ from raftify_ffi._apply.query_ticket import NO_DEADLINE
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._apply.thread_limit import ThreadLimit
 from raftify_ffi._bridge.reads import Readers
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._sql.node import queries as sql_queries
 from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from support.harness import one_node
@@ -116,7 +116,7 @@ def queries_in(raft):
 async def paused(raft, monkeypatch):
     """Keeps the node in the middle of a store method."""
     begun, resumed = asyncio.Event(), asyncio.Event()
-    snapshot = Machine.snapshot
+    snapshot = DeterministicMachine.snapshot
 
     async def held_snapshot(machine):
         begun.set()
@@ -124,7 +124,7 @@ async def paused(raft, monkeypatch):
         return await snapshot(machine)
 
     await raft.call(Reports.change)  # a node takes no second snapshot of one state
-    monkeypatch.setattr(Machine, "snapshot", held_snapshot)
+    monkeypatch.setattr(DeterministicMachine, "snapshot", held_snapshot)
     taking = asyncio.create_task(raft.snapshot())
     await begun.wait()
     try:

@@ -17,8 +17,8 @@ from raftify_ffi._model.call_format import read_call
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.methods import Command, Method
 from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT, prefix_for
-from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.kit import Counters, Dicts, Leases, Limits, Queues, Sets, SharedState
 from raftify_ffi.kit._channels.state import Channels
 from raftify_ffi.kit._common.declaration import kit_part
@@ -48,7 +48,7 @@ PARTS = {
 
 class Node:
     def __init__(self, format: int = NEWEST_FORMAT) -> None:
-        self.machine, self.format = Machine(SharedState()), format
+        self.machine, self.format = DeterministicMachine(SharedState()), format
         self.machine.use_plan(NodePlan(SMALL_NODE))
         self.apply(self.machine.bootstrap.entry)
 

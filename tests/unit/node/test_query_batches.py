@@ -9,7 +9,7 @@ import pytest
 from raftify_ffi import ApplyError, Closed, RaftTimeout, Replicated, query
 from raftify_ffi._apply import fast_queries, query_threads
 from raftify_ffi._ffi.node import NativeNode
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import one_node
 from support.node.slow_queries import Purse
 from support.node.slow_queries import gate as gate
@@ -121,14 +121,14 @@ async def test_a_deadline_ends_only_the_unfinished_queries_that_have_it(tmp_path
 async def test_a_query_that_waits_for_the_store_times_out_as_retryable(tmp_path, monkeypatch):
     begun = asyncio.Event()
     release = asyncio.Event()
-    snapshot = Machine.snapshot
+    snapshot = DeterministicMachine.snapshot
 
     async def held_snapshot(machine):
         begun.set()
         await release.wait()
         return await snapshot(machine)
 
-    monkeypatch.setattr(Machine, "snapshot", held_snapshot)
+    monkeypatch.setattr(DeterministicMachine, "snapshot", held_snapshot)
     async with one_node(tmp_path, Purse(), verify_interval=0) as raft:
         await raft.call(Purse.put, 0)
         taking = asyncio.create_task(raft.snapshot())

@@ -12,9 +12,9 @@ import pytest
 
 from raftify_ffi import Replicated
 from raftify_ffi._replicated.context import RUNNING
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
 from raftify_ffi._replicated.machine import slices
-from raftify_ffi._replicated.machine.machine import Machine
 from support.replicated.generated_activations import outcome_of, program
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -58,7 +58,7 @@ def shop(load: Load, old: str, new: str = "", method: str = "") -> Any:
 async def deployed(module: Any, data: Any, format: int = TOUCHED_FIELDS_FORMAT) -> Replica:
     replica = Replica(module.Old, format=format)
     snapshot = await replica.snapshot()
-    replica.machine = Machine(module.New())
+    replica.machine = DeterministicMachine(module.New())
     replica.machine.restore(snapshot)
     replica.state.data = data
     module.made.clear()

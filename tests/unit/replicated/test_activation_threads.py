@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import TOUCHED_FIELDS_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
@@ -81,7 +81,7 @@ async def activate(module: Any, before: list[str], steps: list[tuple[str, str]])
     """Runs each step on the method's thread or on another. Returns the activation's error, and the state afterwards."""
     replica = Replica(module.Old, format=TOUCHED_FIELDS_FORMAT)
     snapshot = await replica.snapshot()
-    replica.machine = Machine(module.New())
+    replica.machine = DeterministicMachine(module.New())
     replica.machine.restore(snapshot)
 
     def run(statement: str) -> None:

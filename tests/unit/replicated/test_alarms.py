@@ -6,7 +6,7 @@ import pytest
 
 from raftify_ffi import InvalidConfig, Replicated
 from raftify_ffi._node.classes.alarm_clock import _when
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone
 from support.polling import until
@@ -77,7 +77,7 @@ def test_timed_parts_in_a_dict_are_refused() -> None:
 
 
 def test_a_state_that_comes_by_a_snapshot_has_its_alarms_looked_at() -> None:
-    machine = Machine(Guests())
+    machine = DeterministicMachine(Guests())
     assert not machine.alarmed.is_set()
     machine.restore(machine.bootstrap.entry)
     assert machine.alarmed.is_set()

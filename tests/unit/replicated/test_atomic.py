@@ -12,7 +12,7 @@ from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of, versions_of
-from raftify_ffi._replicated.snapshot.rows import head_of
+from raftify_ffi._replicated.snapshot.framing import head_of
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi._replicated.table.changes import RowLimit
 from support.replicated.atomic_bank import (

@@ -10,7 +10,7 @@ from raftify_ffi import InvalidConfig
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition import transactions
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.table.changes import RowLimit
 from support.replicated.atomic_bank import BANK, HOOK, MIGRATION, NOTE, PLAIN, WITH_DICT, balances, running
 from support.replicated.releases import IMPORTS, Load, edited
@@ -66,7 +66,7 @@ def test_the_base_of_an_atomic_class_keeps_its_behaviour(load: Load) -> None:
 def test_a_node_still_checks_the_fields_that_a_constructor_sets(load: Load) -> None:
     module = load(BANK, {"self.accounts = Table()": "self.accounts, self.transfers = Table(), 'none'"})
     with pytest.raises(InvalidConfig, match="change the value that __init__ sets"):
-        Machine(module.Bank())
+        DeterministicMachine(module.Bank())
 
 
 def opened(module: Any) -> Any:
@@ -102,7 +102,7 @@ def test_upgrade_stores_changes_in_place(load: Load, old: dict[str, str]) -> Non
 def test_an_upgrade_that_omits_a_field_is_found_before_its_activation(load: Load) -> None:
     omission = {"    wallets: Table[str, Wallet]\n": "    wallets: Table[str, Wallet]\n    owner: str\n"}
     module = load(BANK + MIGRATION, omission, {"self.wallets = Table()": "self.wallets, self.owner = Table(), ''"})
-    assert "upgrade does not set owner" in Machine(module.NewBank()).facts.obstacles[2]
+    assert "upgrade does not set owner" in DeterministicMachine(module.NewBank()).facts.obstacles[2]
 
 
 DIAMOND = """

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftify_ffi import Refused
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.atomic import Depot, FirstDepot, Model, contents_of, fails, script_of
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
@@ -19,7 +19,7 @@ async def replica_in_version_1() -> Replica:
     return replica
 
 
-def counted_size(machine: Machine) -> float:
+def counted_size(machine: DeterministicMachine) -> float:
     """Returns what the quota counts for the tables and alarms."""
     machine.size.accounts.update(machine.state)
     return machine.size.accounts.ledger.total

@@ -219,6 +219,6 @@ def test_a_node_that_runs_out_of_memory_names_the_command_and_the_way_out(monkey
         def recount(self) -> None:
             raise MemoryError
 
-    monkeypatch.setattr("raftify_ffi._replicated.machine.machine.has_memory", lambda: False)
+    monkeypatch.setattr("raftify_ffi._replicated.deterministic.call_applier.has_memory", lambda: False)
     with pytest.raises(MemoryError, match=r"out of memory in Shop\.recount.*page through the table"):
         Replica(Shop).call(Shop.recount)

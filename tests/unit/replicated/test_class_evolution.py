@@ -14,7 +14,7 @@ from raftify_ffi import Raft, Refused, Replicated, Since, command
 from raftify_ffi._calls.calls import Path as PartPath
 from raftify_ffi._calls.calls import beginning_of
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.class_evolution import Old, OldNote
 from support.replicated.replica import Replica
 
@@ -107,7 +107,7 @@ async def test_any_sequence_of_additions_matches_a_model(seed: int, monkeypatch:
 
     async def restart(node: Replica, release: int) -> None:
         position, snapshot = rng.choice(snapshots)
-        node.machine, node._index = Machine(releases[release].Shop()), position + 1
+        node.machine, node._index = DeterministicMachine(releases[release].Shop()), position + 1
         node.machine.restore(snapshot)
         for entry in log[position:]:
             await apply(node, entry)

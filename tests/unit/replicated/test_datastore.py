@@ -38,7 +38,7 @@ from raftify_ffi._model.prepare import FULL, WAIT
 from raftify_ffi._replicated.datastore import batch
 from raftify_ffi._replicated.datastore.display import changes_of
 from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
-from raftify_ffi._replicated.datastore.machine import new_machine
+from raftify_ffi._replicated.machines import new_machine
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair, digest_of

@@ -10,7 +10,7 @@ from raftify_ffi import Refused, Replicated, command
 from raftify_ffi._replicated.definition.format_markers import Added, Derived, Removed
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.snapshot.rows import head_of
+from raftify_ffi._replicated.snapshot.framing import head_of
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
 

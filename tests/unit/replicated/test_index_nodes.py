@@ -16,8 +16,8 @@ from raftify_ffi._replicated.codec import zones
 from raftify_ffi._replicated.datastore.entries import decode_alarm_failure
 from raftify_ffi._replicated.datastore.indexes.entries import IndexEntries
 from raftify_ffi._replicated.datastore.indexes.row_reader import RowReader
-from raftify_ffi._replicated.datastore.machine import new_machine
 from raftify_ffi._replicated.machine import slices
+from raftify_ffi._replicated.machines import new_machine
 from raftify_ffi._replicated.table.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastore_releases import load

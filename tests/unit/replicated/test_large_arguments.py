@@ -12,7 +12,7 @@ from raftify_ffi import Replicated, command
 from raftify_ffi._capacity.object_sizes import contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.verdicts import checked_growth
+from raftify_ffi._replicated.machine.large_calls import checked_growth
 from raftify_ffi._replicated.size.arguments import decoding_memory
 from support.replicated.large_commands import MIB, call, machine_of, outcomes
 from support.replicated.replica import holder_of

@@ -16,7 +16,7 @@ from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.verdicts import checked_growth
+from raftify_ffi._replicated.machine.large_calls import checked_growth
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
 from support.polling import TIMEOUT

@@ -7,9 +7,9 @@ from msgspec import msgpack
 
 from raftify_ffi import FormatTooNew, Refused, Replicated, Timed, WrongDirectory, command
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.snapshot.chunks import row
+from raftify_ffi._replicated.snapshot.framing import row
 from support.replicated.replica import Replica
 
 
@@ -43,16 +43,16 @@ def test_an_unknown_internal_command_is_refused(call: list[Any]) -> None:
 @pytest.mark.parametrize(
     ("entry", "version", "message"),
     [
-        (Machine(Tally()).bootstrap.entry, 2, "the initial state has version 1, but version 2 is active"),
-        (Machine(Tally()).bootstrap.entry[:-1], 1, "the state of Tally is incomplete"),
-        (Machine(Tally()).bootstrap.entry + row(b"\xc0"), 1, "unexpected data after the end"),
+        (DeterministicMachine(Tally()).bootstrap.entry, 2, "the initial state has version 1, but version 2 is active"),
+        (DeterministicMachine(Tally()).bootstrap.entry[:-1], 1, "the state of Tally is incomplete"),
+        (DeterministicMachine(Tally()).bootstrap.entry + row(b"\xc0"), 1, "unexpected data after the end"),
         (row(msgpack.encode("other")), 1, "does not start with a state header"),
         (row(msgpack.encode(["raftify", 1, {}])), 1, "the state header is incomplete"),
     ],
     ids=["version", "truncated", "too long", "no header", "empty header"],
 )
 async def test_a_bad_initial_state_leaves_room_for_a_good_one(entry: bytes, version: int, message: str) -> None:
-    machine = Machine(Tally())
+    machine = DeterministicMachine(Tally())
     with pytest.raises(Refused, match=message):
         machine.apply(entry, placed(version, False, 2)(1, 1, 0.0))
     assert not machine.has_begun and await machine.snapshot() == b""
@@ -62,9 +62,9 @@ async def test_a_bad_initial_state_leaves_room_for_a_good_one(entry: bytes, vers
 
 async def test_a_snapshot_of_a_version_that_the_class_lacks_is_rejected() -> None:
     with pytest.raises(FormatTooNew, match="deploy the newer application"):
-        Machine(Tally()).restore(await Replica(SecondTally).snapshot())
+        DeterministicMachine(Tally()).restore(await Replica(SecondTally).snapshot())
     with pytest.raises(WrongDirectory, match="keep the class for version 1"):
-        Machine(SecondTally()).restore(await Replica(Tally).snapshot())
+        DeterministicMachine(SecondTally()).restore(await Replica(Tally).snapshot())
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ async def test_an_upgrade_that_sets_the_wrong_fields_keeps_the_old_version(field
 
     replica = Replica(Tally)
     replica.call(Tally.add, 5)
-    snapshot, replica.machine = await replica.snapshot(), Machine(Count())
+    snapshot, replica.machine = await replica.snapshot(), DeterministicMachine(Count())
     replica.machine.restore(snapshot)
     with pytest.raises(AttributeError, match=f"{message}; version 1 stays active"):
         await replica.upgrade(2)

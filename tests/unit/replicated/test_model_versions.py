@@ -11,7 +11,7 @@ from raftify_ffi import Refused, WrongDirectory
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.digest_passes import differences
 from support.replicated.models import described
 from support.replicated.releases import Load
@@ -248,7 +248,7 @@ async def test_a_migration_converts_models_to_dataclasses(load: Load) -> None:
 async def test_replacing_a_dataclass_by_a_model_asks_for_a_migration(load: Load) -> None:
     snapshot = await Replica(load(PROGRAM, AS_DATACLASS).Shop).snapshot()
     with pytest.raises(WrongDirectory, match="`Order` is now a pydantic model; keep the old class"):
-        Machine(load(PROGRAM).Shop()).restore(snapshot)
+        DeterministicMachine(load(PROGRAM).Shop()).restore(snapshot)
 
 
 VALIDATOR = """@field_validator("total")

@@ -7,14 +7,14 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, Since, command
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.replica import Replica
 
 
 async def running(old: type[Replicated], new: type[Replicated]) -> Replica:
     """Returns a replica with the new code, in a cluster that the old code has started."""
     replica = Replica(old)
-    snapshot, replica.machine = await replica.snapshot(), Machine(new())
+    snapshot, replica.machine = await replica.snapshot(), DeterministicMachine(new())
     replica.machine.restore(snapshot)
     replica._make = new
     return replica

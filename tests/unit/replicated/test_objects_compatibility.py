@@ -13,7 +13,7 @@ from msgspec import Meta, msgpack
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi.testing import CheckFailed, check
 from support.harness import one_node
 from support.polling import TIMEOUT
@@ -33,10 +33,10 @@ def in_order(status: Any) -> Any:
 async def test_a_node_does_not_start_if_an_enum_member_has_another_value(place: Any) -> None:
     before, reordered = holder_of(place(Status)), holder_of(place(Sorted))
     assert hash_of(interface_of(before)) == hash_of(interface_of(reordered))
-    for state in (Machine(before()).bootstrap.entry, await Replica(before).snapshot()):
+    for state in (DeterministicMachine(before()).bootstrap.entry, await Replica(before).snapshot()):
         with pytest.raises(WrongDirectory, match=r"member CANCELLED in .* has changed its value from 3 to 1.*auto\(\)"):
-            Machine(reordered()).restore(state)
-        Machine(holder_of(place(Renamed))()).restore(state)
+            DeterministicMachine(reordered()).restore(state)
+        DeterministicMachine(holder_of(place(Renamed))()).restore(state)
 
 
 async def test_an_existing_cluster_records_its_enums_in_a_snapshot_without_delay() -> None:
@@ -45,7 +45,7 @@ async def test_an_existing_cluster_records_its_enums_in_a_snapshot_without_delay
     await replica.restart()
     assert not replica.machine.snapshot_is_due.is_set()
     with pytest.raises(WrongDirectory, match="has changed its value"):
-        Machine(holder_of(Sorted)()).restore(await replica.snapshot())
+        DeterministicMachine(holder_of(Sorted)()).restore(await replica.snapshot())
 
 
 class ShopV1(Replicated, name="Shop"):
@@ -65,7 +65,7 @@ async def test_an_enum_that_a_new_version_reorders_is_not_mixed_up_with_the_old_
     with pytest.raises(InvalidArgument, match="status contains Status"):
         replica.call(ShopV1.echo, Sorted.PAID)
     assert replica.call(ShopV1.echo, Status.PAID) == "PAID"
-    snapshot, replica.machine = await replica.snapshot(), Machine(Shop())
+    snapshot, replica.machine = await replica.snapshot(), DeterministicMachine(Shop())
     replica.machine.restore(snapshot)
     await replica.upgrade(2)
     assert replica.machine.snapshot_is_due.is_set()
@@ -124,7 +124,7 @@ async def test_an_existing_cluster_starts_with_a_warning(caplog: Any) -> None:
 
 
 async def test_format_2_rejects_a_version_that_introduces_pydantic_dataclasses() -> None:
-    machine = Machine(Hall())
+    machine = DeterministicMachine(Hall())
     machine.restore(await Replica(HallV1).snapshot())
     with pytest.raises(TypeError, match=r"version 1 of Hall stays active: Hall\.seats: Seat is a pydantic dataclass"):
         await machine.upgrade(2, 10, 2)
@@ -183,4 +183,4 @@ def test_an_old_log_entry_still_deletes_a_part_of_length_zero() -> None:
 
 def test_the_error_for_a_renamed_class_shows_how_to_keep_its_name() -> None:
     with pytest.raises(WrongDirectory, match=r"`class Customer\(Replicated, name='Market'\)`"):
-        Machine(Customer()).restore(Machine(Market()).bootstrap.entry)
+        DeterministicMachine(Customer()).restore(DeterministicMachine(Market()).bootstrap.entry)

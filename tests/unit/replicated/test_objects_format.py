@@ -15,7 +15,7 @@ from raftify_ffi import Applied, FormatTooNew, cli_main
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._ffi.offline import inspect
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.snapshot.rows import whole
 from support.harness import one_node
 from support.locations import ROOT
@@ -86,7 +86,7 @@ async def test_a_directory_shows_calls_by_their_names(
 
 
 def test_a_first_state_of_a_later_release_stops_a_node_that_does_not_know_it() -> None:
-    machine = Machine(Count())
+    machine = DeterministicMachine(Count())
     with pytest.raises(
         FormatTooNew, match=r"format 10; this release supports up to 9\); upgrade raftify_ffi"
     ) as caught:

@@ -11,13 +11,13 @@ from msgspec import msgpack
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.objects_input import Colour, Item, Shelf, call
 
 
 def test_a_dataclass_has_all_its_fields_and_no_others() -> None:
     """Or a call would mean something else once a default of the program has changed."""
-    machine = Machine(Shelf())
+    machine = DeterministicMachine(Shelf())
     machine.apply(machine.bootstrap.entry, Applied(1, 1, 1.0))
     place = Applied(2, 1, 2.0)
     whole = {"name": "a", "price": 2, "tags": ["b", "a", "c"]}
@@ -39,7 +39,7 @@ def test_a_dataclass_has_all_its_fields_and_no_others() -> None:
 
 
 def test_a_command_that_wants_too_much_memory_is_refused_everywhere() -> None:
-    machine = Machine(Shelf())
+    machine = DeterministicMachine(Shelf())
     machine.apply(machine.bootstrap.entry, Applied(1, 1, 1.0))
     with pytest.raises(ValueError, match=r"Shelf\.pad needs more memory than this node has") as caught:
         machine.apply(call("pad", {"length": 2**62}), Applied(2, 1, 2.0))

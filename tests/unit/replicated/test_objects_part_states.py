@@ -20,7 +20,7 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi.testing._states import state_of_object
 from support.harness import one_node
 from support.replicated.objects_part_states import HallV1
@@ -31,7 +31,7 @@ class Log:
     """Applies commands as a node does."""
 
     def __init__(self, state: Replicated) -> None:
-        self.machine = Machine(state)
+        self.machine = DeterministicMachine(state)
         self.index = 1
         self._apply(self.machine.bootstrap.entry)
 
@@ -61,7 +61,7 @@ async def test_a_snapshot_brings_back_parts_of_every_depth() -> None:
             snapshots.append(await taken())
     log.call(Lock.claim, "shelves", 9, "door", owner="ann", ttl=5.0)
     for data, state in (*snapshots, await taken()):
-        other = Machine(Shop())
+        other = DeterministicMachine(Shop())
         other.restore(data)
         # The bytes may differ: a piece holds as much as this machine can write at a time.
         assert state_of_object(cast("Any", other.state)) == state
@@ -82,7 +82,7 @@ async def test_a_snapshot_with_parts_is_of_one_moment_while_commands_go_on() -> 
         log.call(Lock.claim, "locks", str(len(chunks) + 500), owner="bob", ttl=1e6)
         log.call(Shelf.put, "shelves", 1, item="later")
     assert len(chunks) > 10
-    other = Machine(Shop())
+    other = DeterministicMachine(Shop())
     other.restore(b"".join(chunks))
     assert state_of_object(cast("Any", other.state)) == then
 
@@ -96,7 +96,7 @@ async def test_a_state_that_lacks_a_field_of_a_part_is_not_taken() -> None:
     for left_out in range(1, len(pieces)):
         if pieces[left_out].endswith(b"\x80"):
             continue  # that no account has an owner is said by their balances, too
-        other = Machine(Shop())
+        other = DeterministicMachine(Shop())
         with pytest.raises(ValueError, match="is incomplete"):
             other.restore(b"".join(pieces[:left_out] + pieces[left_out + 1 :]))
         assert not other.bootstrap.begun.is_set()
@@ -146,7 +146,7 @@ class Chain(Replicated):
 
 def test_a_class_that_is_a_part_of_itself_is_refused() -> None:
     with pytest.raises(TypeError, match="Chain contains itself as a part"):
-        Machine(Chain())
+        DeterministicMachine(Chain())
 
 
 class Stray(Replicated):
@@ -265,7 +265,7 @@ def test_a_part_may_stand_in_classes_of_several_versions() -> None:
             def __init__(self) -> None:
                 self.many = Many()
 
-        return {number: set(one.part_commands) for number, one in Machine(Around()).interfaces.items()}
+        return {number: set(one.part_commands) for number, one in DeterministicMachine(Around()).interfaces.items()}
 
     assert around(1) == {1: set()}
     assert around(2) == {1: set(), 2: {"many.two"}}

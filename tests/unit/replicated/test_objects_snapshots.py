@@ -8,7 +8,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Replicated, command, query
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 
 
 @dataclasses.dataclass
@@ -60,7 +60,7 @@ class Log:
     """Applies commands as a node does."""
 
     def __init__(self) -> None:
-        self.machine = Machine(Many())
+        self.machine = DeterministicMachine(Many())
         self.index = 1
         self.apply(self.machine.bootstrap.entry)
 
@@ -91,7 +91,7 @@ async def test_a_snapshot_is_of_one_moment_while_commands_go_on() -> None:
         for start in range(0, len(whole), 100_003):
             yield whole[start : start + 100_003]
 
-    other = Machine(Many())
+    other = DeterministicMachine(Many())
     await other.restore_chunks(cut())
     assert cast("Many", other.state).text() == then
     assert (other.state.raft.index, other.state.raft.now) == place
@@ -102,7 +102,7 @@ async def test_a_snapshot_brings_back_integers_of_any_size() -> None:
     state, numbers = cast("Many", log.machine.state), {0: 2**64, 1: -(10**4000), 2: 5}
     state.numbers, state.history = dict(numbers), list(numbers.values())
     whole = b"".join([piece async for piece in cast("AsyncIterator[bytes]", await log.machine.snapshot())])
-    other = Machine(Many())
+    other = DeterministicMachine(Many())
     other.restore(whole)
     assert (vars(other.state)["numbers"], vars(other.state)["history"]) == (numbers, list(numbers.values()))
 
@@ -112,7 +112,7 @@ async def test_a_snapshot_that_was_cut_short_is_not_taken_for_a_state() -> None:
     log.change(0, 10)
     whole = b"".join([piece async for piece in cast("AsyncIterator[bytes]", await log.machine.snapshot())])
     for size in range(1, len(whole), 7):
-        other = Machine(Many())
+        other = DeterministicMachine(Many())
         with pytest.raises(Exception, match="is incomplete"):
             other.restore(whole[:size])
         assert not other.bootstrap.begun.is_set()

@@ -8,14 +8,14 @@ from raftify_ffi._model.store import placed
 from raftify_ffi._replicated.definition.description import description_of_part
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.snapshot.rows import head_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._replicated.snapshot.framing import head_of
 from raftify_ffi.kit import Dicts, Queues, SharedState
 
 
 class Replica:
     def __init__(self, state):
-        self.machine, self.index = Machine(state), 0
+        self.machine, self.index = DeterministicMachine(state), 0
         self.apply(1, self.machine.bootstrap.entry)
 
     def apply(self, format, entry):
@@ -101,7 +101,7 @@ class Config(Dicts, version=2, before=ConfigV1):
 
 async def test_an_upgrade_that_predates_a_library_field_still_works():
     replica = Replica(ConfigV1())
-    machine = Machine(Config())
+    machine = DeterministicMachine(Config())
     machine.restore(await replica.snapshot())
     await machine.upgrade(2, 20)
     assert machine.interface.version == 2 and machine.state._last_version == 0

@@ -24,8 +24,8 @@ from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
 from raftify_ffi._ffi.logs import NodeLog
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
 from support.polling import until
 
@@ -68,13 +68,13 @@ def call(cls: str, method: str, /, **arguments: Any) -> bytes:
     return msgpack.encode([cls, 1, method, arguments, *([] if cls == "Shop" else [[cls.lower()]])])
 
 
-def apply(machine: Machine, entry: bytes) -> Any:
+def apply(machine: DeterministicMachine, entry: bytes) -> Any:
     return msgpack.decode(machine.apply(entry, placed(1, False, NEWEST_FORMAT)(machine.index + 1, 1, 0.0)))
 
 
 @pytest.fixture
-def machine() -> Machine:
-    machine = Machine(Shop())
+def machine() -> DeterministicMachine:
+    machine = DeterministicMachine(Shop())
     machine.use_plan(NodePlan(MemoryPlan(256 * MIB)))
     machine.apply(machine.bootstrap.entry, placed(1, False, NEWEST_FORMAT)(1, 1, 0.0))
     apply(machine, call("Shop", "fill"))
@@ -88,7 +88,7 @@ def no_collections() -> Iterator[None]:
     gc.enable()
 
 
-def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(machine: Machine) -> None:
+def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(machine: DeterministicMachine) -> None:
     reads = [
         call("Dicts", "contents", name="d"),
         call("Dicts", "all_data", name="d"),
@@ -109,14 +109,16 @@ def test_a_node_rejects_reads_that_it_cannot_afford_except_in_commands(machine: 
     assert apply(machine, call("Shop", "count")) == 2
 
 
-def test_a_query_whose_arguments_would_not_fit_is_rejected_before_they_are_decoded(machine: Machine) -> None:
+def test_a_query_whose_arguments_would_not_fit_is_rejected_before_they_are_decoded(
+    machine: DeterministicMachine,
+) -> None:
     with pytest.raises(Refused, match=r"one call to Dicts.find needs about .* the limit is 67,108,864"):
         machine.query(call("Dicts", "find", name="d", keys=[[]] * 500_000))
     assert msgpack.decode(machine.query(call("Dicts", "find", name="d", keys=["k" * 1000] * 1000))) == [None] * 1000
 
 
 @contextmanager
-def large_read(machine: Machine) -> Iterator[Callable[[], None]]:
+def large_read(machine: DeterministicMachine) -> Iterator[Callable[[], None]]:
     """Keeps a query with a large result running on a thread, and yields the function that lets it finish."""
     BEGUN.clear()
     RELEASED.clear()
@@ -130,7 +132,7 @@ def large_read(machine: Machine) -> Iterator[Callable[[], None]]:
         assert msgpack.decode(read.result()) == 52
 
 
-def test_a_large_command_and_a_large_result_do_not_add_up(machine: Machine) -> None:
+def test_a_large_command_and_a_large_result_do_not_add_up(machine: DeterministicMachine) -> None:
     writes = [
         call("Dicts", "write", name="d", values={"a": bytes(size)}, versions={}, ttls={}) for size in (11 * MIB, MIB)
     ]
@@ -143,7 +145,9 @@ def test_a_large_command_and_a_large_result_do_not_add_up(machine: Machine) -> N
     assert (machine.work.used, machine.judge(batch, machine.frees_space)) == (0, writes)
 
 
-async def test_a_snapshot_is_installed_once_an_abandoned_query_has_freed_its_result(machine: Machine) -> None:
+async def test_a_snapshot_is_installed_once_an_abandoned_query_has_freed_its_result(
+    machine: DeterministicMachine,
+) -> None:
     snapshot, used = [piece async for piece in await machine.snapshot()], []
 
     async def chunks() -> AsyncIterator[bytes]:
@@ -161,7 +165,7 @@ async def test_a_snapshot_is_installed_once_an_abandoned_query_has_freed_its_res
 
 
 async def test_a_query_that_never_ends_does_not_block_a_snapshot(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
+    machine: DeterministicMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "_MAX_INSTALL_WAIT_S", 0)
     with large_read(machine):
@@ -170,7 +174,7 @@ async def test_a_query_that_never_ends_does_not_block_a_snapshot(
         assert machine.work.used > 0
 
 
-def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_results_are_built_one_at_a_time(machine: DeterministicMachine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admission, "_MAX_QUERY_WAIT_S", 0)
     with large_read(machine):
         assert msgpack.decode(machine.query(call("Sets", "contents", name="small"), lambda: None)) == []
@@ -179,7 +183,7 @@ def test_large_results_are_built_one_at_a_time(machine: Machine, monkeypatch: py
     assert len(msgpack.decode(machine.query(call("Sets", "contents", name="s"), lambda: None))) == 50
 
 
-def test_overwriting_a_value_makes_three_copies_of_it(machine: Machine) -> None:
+def test_overwriting_a_value_makes_three_copies_of_it(machine: DeterministicMachine) -> None:
     entry = call("Dicts", "write", name="d", values={"a": b"c" * MIB}, versions={}, ttls={})
     tracemalloc.start()
     try:
@@ -204,7 +208,7 @@ async def test_an_abandoned_query_frees_its_result() -> None:
     assert (abandoned.has_ended, len(results)) == (True, 0)
 
 
-def test_a_rejection_does_not_refer_to_its_batch(machine: Machine) -> None:
+def test_a_rejection_does_not_refer_to_its_batch(machine: DeterministicMachine) -> None:
     entry = call("Sets", "add", name="s", members=[b""] * 300_000)
     batch = PrepareBatch([Proposal(entry, None)], 0.0, 1, NEWEST_FORMAT, False, 0, lambda: None)
     (verdict,) = machine.judge(batch, machine.frees_space)

@@ -10,8 +10,8 @@ from raftify_ffi import RaftError, Refused, Replicated
 from raftify_ffi._calls.query_calls import question_of
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._replicated.versions.preflight import activation_obstacles
 from raftify_ffi._replicated.versions.results import result_reader
 from support.replicated.releases import Load
@@ -98,7 +98,7 @@ async def test_an_added_value_is_refused_as_by_the_old_code_until_it_is_active(
     values = [convert(one, signature.kinds["value"].annotation) for one in (old_value, new_value)]
     assert [signature.write_oldest((one,), {}, 1)[0] for one in values] == [1, 2]
     replica.apply(msgpack.encode(["Shop", 1, "keep", {"value": old_value}]))
-    Machine(old()).restore(await replica.snapshot())
+    DeterministicMachine(old()).restore(await replica.snapshot())
 
     await replica.upgrade(2)
     for call in calls:
@@ -444,7 +444,7 @@ def test_handlers_that_are_marked_in_different_releases_keep_the_older_hashes(lo
         {"version=2": "version=3", "#part": "@command(changed=3)"},
         {"version=3": "version=4", "#root": "@command(changed=4)", "changed=3": "changed=4"},
     ]
-    machines = [Machine(load(BELL, *edits[:count]).Tower()) for count in (1, 2, 3)]
+    machines = [DeterministicMachine(load(BELL, *edits[:count]).Tower()) for count in (1, 2, 3)]
     for machine in machines:
         version, announced = machine.facts.supported_versions[-1]
         assert machine.facts.possible_hashes[version] == {announced}

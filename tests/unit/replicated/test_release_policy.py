@@ -23,7 +23,7 @@ from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._checks.releases.switches import Switch
 from raftify_ffi._replicated.codec import annotations as type_analysis
 from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.replicated.release_pairs import programs
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
@@ -322,7 +322,7 @@ def test_a_record_with_many_versions_is_analyzed_once_for_all_commands(load: Loa
             mock.patch.object(type_analysis, "analyze_type", wraps=type_analysis.analyze_type) as of_types,
             mock.patch.object(code_walk, "marked_fields", wraps=code_walk.marked_fields) as of_fields,
         ):
-            fingerprint_of(Machine(load(text).Till()).declared)
+            fingerprint_of(DeterministicMachine(load(text).Till()).declared)
         return of_types.call_count, of_fields.call_count
 
     assert analyses(6) == analyses(1) > (0, 0)

@@ -15,12 +15,12 @@ import pytest
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._replicated.codec.validation import contents
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
 from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
+from raftify_ffi._replicated.snapshot.framing import Pacer
 from raftify_ffi._replicated.snapshot.read_back import ReadBack
-from raftify_ffi._replicated.snapshot.rows import Pacer
 from support.replicated.replica import Replica, holder_of
 
 SEEDS = 6
@@ -197,7 +197,7 @@ async def chunks_of(replica: Replica) -> AsyncIterator[bytes]:
 
 
 def restored(make: Callable[[], Replicated], snapshot: bytes) -> Any:
-    machine = Machine(make())
+    machine = DeterministicMachine(make())
     machine.restore(snapshot)
     return machine.state
 
@@ -385,7 +385,7 @@ async def test_other_tasks_see_the_garbage_collector_unchanged_during_a_snapshot
     monkeypatch.setattr(Pacer, "rest", rest)
     replica = Replica(holder := holder_of(Ledger))
     replica.state.values["a"] = Ledger(dict.fromkeys(range(COUNT), 1), [Account("ann", [])])
-    machine = Machine(holder())
+    machine = DeterministicMachine(holder())
     gc.enable() if is_enabled else gc.disable()
     try:
         snapshot = await replica.snapshot()
@@ -425,7 +425,7 @@ async def test_a_restored_state_needs_no_more_memory_than_the_running_one(method
         finally:
             tracemalloc.stop()
 
-    replica, machine = Replica(Orders), Machine(Orders())
+    replica, machine = Replica(Orders), DeterministicMachine(Orders())
     running = allocated_by(lambda: replica.call(getattr(Orders, method), argument))
     snapshot = await replica.snapshot()
     assert allocated_by(lambda: machine.restore(snapshot)) <= 1.05 * running

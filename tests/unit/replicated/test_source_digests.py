@@ -18,7 +18,7 @@ from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._checks.releases.source_digests import SourceChange, SourceDigests, listed_edits
 from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._checks.releases.source_syntax import digest_module
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 
 BILLING = """
 from raftify_ffi import Replicated, command, query, query as read
@@ -107,7 +107,7 @@ def imported(root: Path | str) -> Iterator[Any]:
 
 
 def of_class(cls: Any, known: SourceDigests | None = None) -> SourceDigests:
-    versions = Machine(cls()).declared
+    versions = DeterministicMachine(cls()).declared
     reached_files: dict[str, str] = {}
     fingerprint_of(versions, reached_files=reached_files)
     return source_digests_of(versions, known, reached_files)
@@ -288,7 +288,7 @@ def test_a_replaced_file_is_unknown_also_if_it_was_imported_after_the_class(tmp_
 def test_a_script_has_the_same_digests_as_its_module(tmp_path: Path) -> None:
     (tmp_path / "outlet.py").write_text(f"""
 from raftify_ffi import Replicated
-from {Machine.__module__} import Machine
+from {DeterministicMachine.__module__} import DeterministicMachine
 from {source_digests_of.__module__} import source_digests_of
 
 class Billing(Replicated):
@@ -296,7 +296,7 @@ class Billing(Replicated):
 
 if __name__ == "__main__":
     import outlet
-    script, module = (source_digests_of(Machine(cls()).declared) for cls in (Billing, outlet.Billing))
+    script, module = (source_digests_of(DeterministicMachine(cls()).declared) for cls in (Billing, outlet.Billing))
     assert script.id and script == module, (script, module)
 """)
     with pytest.MonkeyPatch.context() as patch:

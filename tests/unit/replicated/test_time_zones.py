@@ -12,7 +12,7 @@ import pytz
 from dateutil import tz
 
 from raftify_ffi import Replicated
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
 from support.replicated.replica import Replica, holder_of
 from support.replicated.time_zones import Calendar
@@ -119,7 +119,7 @@ async def test_a_zone_that_the_machine_lacks_is_named() -> None:
     replica = Replica(cls := holder_of(datetime))
     replica.state.values["a"] = TIMES[0]
     with pytest.raises(ValueError, match=r"'Europe/Pariz'.*tzdata"):
-        Machine(cls()).restore((await replica.snapshot()).replace(b"Paris", b"Pariz"))
+        DeterministicMachine(cls()).restore((await replica.snapshot()).replace(b"Paris", b"Pariz"))
 
 
 class InParis(Replicated, name="Calendar", version=3, before=Calendar):
@@ -133,12 +133,12 @@ class InParis(Replicated, name="Calendar", version=3, before=Calendar):
 
 
 async def test_an_upgrade_can_return_a_zone_from_format_3_on() -> None:
-    machine = Machine(InParis())
+    machine = DeterministicMachine(InParis())
     machine.restore(await Replica(Calendar).snapshot())
     with pytest.raises(TypeError, match=r"version 2 of Calendar stays active: InParis\.opens holds .*Europe/Paris"):
         await machine.upgrade(3, 10, 2)
     assert machine.interface.version == 2
     await machine.upgrade(3, 11, 3)
-    restarted = Machine(InParis())
+    restarted = DeterministicMachine(InParis())
     restarted.restore(b"".join([piece async for piece in await machine.snapshot()]))
     assert repr(restarted.state.opens) == repr(TIMES[0])

@@ -16,7 +16,7 @@ from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.classes.alarm_clock import AlarmClock
 from raftify_ffi._node.classes.unreported_time import UnreportedTime, load_measurements, save_measurements
 from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.machine import Machine
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._util.cancel_scope import CancelScope, cancel_all
 from support.replicated.alarms import Guests
 from support.simulators.kit.cluster import run_now
@@ -34,7 +34,7 @@ class Replica:
         self.world, self.node_id, self.applied = world, node_id, applied
         self.directory = world.directory / str(node_id)
         self.directory.mkdir(exist_ok=True)
-        self.machine = Machine(Guests())
+        self.machine = DeterministicMachine(Guests())
         self.machine.restore(snapshot or self.machine.bootstrap.entry)
         self.unreported = UnreportedTime(self.machine, load_measurements(self.directory))
         self.unreported.notice_reports()
@@ -103,7 +103,7 @@ class World:
         self._led, self._elected_at = 0.0, 0.0
         #: By guest: the time with a leader at which the alarm is due.
         self.due: dict[str, float] = {}
-        self._latest = Machine(Guests())
+        self._latest = DeterministicMachine(Guests())
         self._latest.restore(self._latest.bootstrap.entry)
         self.failures: list[str] = []
         self.replicas = [Replica(self, node_id, b"", 0) for node_id in range(self.random.choice([1, 3]))]

@@ -9,8 +9,8 @@ import pytest
 from raftify_ffi import WrongDirectory
 from raftify_ffi._replicated.definition.hashes import hash_of
 from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.snapshot.rows import head_of
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._replicated.snapshot.framing import head_of
 from support.replicated.replica import Replica
 
 PROGRAM = """
@@ -83,7 +83,7 @@ def test_deriving_an_older_signature_leaves_the_declared_one_unchanged(library: 
 async def test_a_snapshot_has_both_descriptions(library: Any) -> None:
     snapshot = await Replica(cls := library({})).snapshot()
     assert head_of(snapshot)["commands"] == {"lend": "(who: str) -> {who: str}"}
-    Machine(library(WITHOUT_MARKER)()).restore(snapshot)
-    Machine(cls()).restore(snapshot.replace(b"exact_commands", b"something_else"))
+    DeterministicMachine(library(WITHOUT_MARKER)()).restore(snapshot)
+    DeterministicMachine(cls()).restore(snapshot.replace(b"exact_commands", b"something_else"))
     with pytest.raises(WrongDirectory, match=r"`Loan\.renewals` was removed"):
-        Machine(library({"renewals": "extensions"})()).restore(snapshot)
+        DeterministicMachine(library({"renewals": "extensions"})()).restore(snapshot)

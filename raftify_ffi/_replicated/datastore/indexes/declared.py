@@ -9,11 +9,12 @@ from typing import Any, Final
 from msgspec import inspect as seen
 
 from ...codec.records import class_of
+from ...codec.stored_types import RECORD, Member, type_text
 from ...table.byte_table import ByteTable
 from ...table.changes import Changes
 from ...table.index_markers import Index, Unique, quoted, reject_misplaced_index
 from ...table.typed import Table
-from ..schema import RECORD, Member, flattened, members_of, type_text
+from ..schema import flattened, members_of
 from .entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
 from .row_reader import RowReader
 from .unique import check_transaction

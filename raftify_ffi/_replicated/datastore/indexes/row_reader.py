@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..schema import RECORD, Field, Member
+from ...codec.stored_types import RECORD, Field, Member
 from .values import ENCODED_NONE, ValueCodec
 
 #: What reading a row raises if this release lacks one of its values, or this machine its time zone.

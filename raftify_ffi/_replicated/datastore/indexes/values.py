@@ -15,9 +15,9 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET, msgpack
 
+from ...codec.stored_types import NONE, VALUES, Member, type_text
 from ...codec.zones import decode_with_zones
 from ...table.keys import encode_float, encode_item, encode_text
-from ..schema import NONE, VALUES, Member, type_text
 
 #: The first byte of each value.
 ENCODED_NONE: Final = b"\1"

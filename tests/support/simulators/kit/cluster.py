@@ -22,9 +22,9 @@ from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.classes.alarm_clock import AlarmClock
 from raftify_ffi._node.classes.eviction import evict
 from raftify_ffi._node.classes.unreported_time import UnreportedTime
+from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._replicated.formats import INTERNAL_PREFIX
 from raftify_ffi._replicated.machine.host import MachineHost
-from raftify_ffi._replicated.machine.machine import Machine
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 
@@ -88,7 +88,7 @@ class Node(Process):
         super().__init__(cluster.loop, f"node {node_id}")
         self.cluster, self.node_id = cluster, node_id
         self.link = Link(cluster, self, is_reliable=True)
-        self.machine = Machine(SharedState())
+        self.machine = DeterministicMachine(SharedState())
         self.machine.attach(Host(cluster))
         self.elected = asyncio.Event()
         self.leading: list[CancelScope] = []

@@ -11,7 +11,7 @@ from raftify_ffi import kit
 from raftify_ffi._calls.batcher import AbandonedBatches
 from raftify_ffi._capacity.eviction import Eviction
 from raftify_ffi._capacity.limits import Limit
-from raftify_ffi._replicated.machine.verdicts import frees_space
+from raftify_ffi._replicated.deterministic.verdicts import frees_space
 from raftify_ffi._replicated.snapshot.columns import Columns
 from raftify_ffi._replicated.table.field import TableType
 from raftify_ffi._util import cancel_scope

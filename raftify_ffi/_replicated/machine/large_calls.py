@@ -1,25 +1,20 @@
-"""Decides on the leader which calls may enter the log (S28, state quota).
+"""Decides on the leader whether the nodes can afford a large call (S28, state quota).
 
 A logged command that a node cannot afford would stop every node at the same entry, and again at each restart. So a large
 call is priced from its encoding first, and decoded only if that is affordable. A small call to the library's
 parts always is, because each of their commands keeps to its declared cost in every state (`costs.py`).
-
-A small call can still add far more to the state than the engine expects, because each of its items may store a name. So the
-engine asks for verdicts on a burst that could fill the state in the worst case (`Limits.room`).
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Any, Final
 
 import msgspec
 
-from ..._capacity.limits import Limit
 from ..._capacity.object_sizes import MAX_EXPANSION, command_memory, contents_of
 from ..._capacity.plan import result_for_quota
-from ..._errors import QuotaExceeded, Refused
-from ..._model.call_format import EncodedCall, read_call, split_headroom
-from ..._model.prepare import WAIT, PrepareBatch, Verdict
+from ..._errors import Refused
+from ..._model.call_format import EncodedCall, read_call
 from ..._util.allocator import reserve
 from ..definition.arguments import MAX_COMMAND_ITEMS
 from ..definition.layout import Part
@@ -27,97 +22,13 @@ from ..definition.methods import Command
 from ..definition.part_paths import ResolvedPath
 from ..definition.replicated import signature_of
 from ..definition.signature import Signature, wrong_call
-from ..formats import HEADROOM_FORMAT
 from ..size.arguments import MAX_RECORD_EXPANSION, MAX_RECORD_FACTOR, decoding_memory, repeats_records, takes_sets
 from .view import MachineView
 
-#: What a small call may add to the state, besides its length.
-_ENTRY_OVERHEAD_BYTES: Final = 100
 #: If the process cannot get this multiple of a call's estimate, the leader decodes the call before it accepts it.
 _MAX_ESTIMATE_ERROR: Final = 16
 #: How many more copies of an entry a node holds while it applies it than while it judges it.
 _APPLIED_COPIES: Final = 2
-
-
-def judge(machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
-    judged = _BatchJudge(machine, batch, is_exempt)
-    return [judged.verdict(command) for command, _ in batch.proposals]
-
-
-class _BatchJudge:
-    """Judges the commands of one batch in order, and adds up what the accepted ones may add to each limit."""
-
-    def __init__(self, machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
-        self._machine, self._batch, self._is_exempt = machine, batch, is_exempt
-        self._cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
-        self._by_prefix: dict[str, Limit | None] = {}
-        #: Set once a small command waits for the cluster's quota. The later ones then wait too, to keep their order.
-        self._is_closed = False
-
-    def verdict(self, command: bytes) -> Verdict:
-        machine, cluster = self._machine, self._cluster
-        if command.startswith(machine.reserved_prefix):
-            return command
-        if self._is_closed:
-            return WAIT
-        headroom, call = split_headroom(command) if self._batch.format >= HEADROOM_FORMAT else (0, command)
-        room, pending = (inf, 0) if cluster is None else (cluster.quota - cluster.size, cluster.pending)
-        is_small = len(call) < machine.judged_command_size
-        try:
-            growth = _small_growth(machine, call, pending) if is_small else checked_growth(machine, call, room, pending)
-        except (Refused, QuotaExceeded) as error:
-            return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
-        # A small command that adds little is accepted until the quota has been reached.
-        needed = 0 if is_small and growth < machine.judged_command_size else growth
-        limits = self._limits_of(call)
-        if not all(limit.has_room(needed + limit.pending) for limit in limits) and self._frees_space(call, limits):
-            growth = max(0, growth - 2 * len(call))  # its data replaces other data, but the copies of its names are new
-            if growth and cluster is not None and not cluster.has_burst_room(growth):
-                return self._defer(cluster, is_small)
-        elif (objection := self._objection(limits, needed, headroom, is_small)) is not None:
-            return objection
-        else:
-            growth = max(growth, len(call) + _ENTRY_OVERHEAD_BYTES)
-        for limit in limits:
-            limit.pending += growth
-        return command
-
-    def _limits_of(self, call: bytes) -> list[Limit]:
-        prefix = self._prefixes.of_call(call) if self._prefixes else ""
-        if prefix and prefix not in self._by_prefix:
-            self._by_prefix[prefix] = self._machine.limits.of(prefix)
-        return [limit for limit in (self._by_prefix.get(prefix), self._cluster) if limit is not None]
-
-    def _frees_space(self, call: bytes, limits: list[Limit]) -> bool:
-        self._machine.size.accounts.ledger.spare = min(limit.spare(self._machine.work.plan) for limit in limits)
-        return self._is_exempt(call)
-
-    def _objection(self, limits: list[Limit], needed: int, headroom: int, is_small: bool) -> Verdict | None:
-        """Returns None if a command that needs this many bytes fits now."""
-        for limit in limits:
-            if not limit.has_room(needed) and self._machine.limits.make_room(limit, needed, self._batch.wake):
-                return WAIT
-            if not limit.has_room(needed, headroom):
-                return limit.error(needed, headroom)
-        for limit in limits:
-            if not limit.has_room(needed + limit.pending, headroom):
-                return self._defer(limit, is_small)
-        return None
-
-    def _defer(self, limit: Limit, is_small: bool) -> Verdict:
-        """Leaves a command to the next batch, which knows what the earlier ones have really added."""
-        self._is_closed = is_small and limit is self._cluster
-        self._batch.wake()
-        return WAIT
-
-
-def _cluster_limit(machine: MachineView, is_full: bool) -> Limit | None:
-    """Returns None if no quota is enforced. The engine decides whether the state is full."""
-    machine.node_host.refresh_quota()
-    if (limit := machine.limits.of("")) is None:
-        return Limit("", size := machine.state_size(), size) if is_full else None  # the status may lag
-    limit.size = max(limit.size, limit.quota) if is_full else min(limit.size, limit.quota - 1)
-    return limit
 
 
 def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pending: int = 0) -> int:
@@ -140,7 +51,7 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
     target, work, what = steps[-1][0] if steps else machine.interface, machine.work, _describe(call)
     quota = machine.size.limit if machine.size.is_enforced else None
     max_memory = work.plan.largest_command(quota, state_size := machine.state_size())
-    command = _declaration(target.cls, call.name)
+    command = cost_declaration(target.cls, call.name)
     signature = target.layout.commands.get(call.name)
     max_decoding = work.plan.largest_decoding(quota, state_size, len(entry))
     may_exceed_decoding = (
@@ -164,7 +75,7 @@ def checked_growth(machine: MachineView, entry: bytes, room: float = inf, pendin
         stored = command.cost.value_copies * min(work.plan.max_proposal_size, state_size) + command.cost.step_bytes
         own, needed = contents.working_memory, command_memory(contents, len(entry), stored)
         if own <= max_memory:
-            growth = _declared_growth(machine, steps, command, call, pending)
+            growth = declared_growth(machine, steps, command, call, pending)
     work.admit_command(what, max(own, growth), max(needed, growth), quota, state_size)
 
     if signature is not None and may_exceed_decoding and contents.memory * MAX_RECORD_FACTOR > max_decoding:
@@ -208,26 +119,13 @@ def _try_decoding(machine: MachineView, signature: Signature, call: EncodedCall)
     )
 
 
-def _small_growth(machine: MachineView, entry: bytes, pending: int) -> int:
-    """Returns the growth that a small command declares, or 0."""
-    if not machine.has_begun:
-        return 0
-    try:
-        call = read_call(entry)
-        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
-    except ValueError, RecursionError, msgspec.MsgspecError:
-        return 0
-    command = _declaration((steps[-1][0] if steps else machine.interface).cls, call.name)
-    return 0 if command is None else _declared_growth(machine, steps, command, call, pending)
-
-
-def _declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
+def cost_declaration(cls: type[Any], name: str) -> Command[Any, Any, Any] | None:
     """Returns the command that declares the cost of a call: its own, or the one that it overrides."""
     commands = (vars(base).get(name) for base in cls.__mro__)
     return next((one for one in commands if isinstance(one, Command) and one.cost is not None), None)
 
 
-def _declared_growth(
+def declared_growth(
     machine: MachineView,
     steps: list[tuple[Part, Any]],
     command: Command[Any, Any, Any],
@@ -260,13 +158,6 @@ def _describe(call: EncodedCall) -> str:
     return f"one call to {call.cls[:100]}.{call.name[:100]}"
 
 
-def resolved_path(machine: MachineView, path: bytes) -> ResolvedPath:
-    target: ResolvedPath | None = machine.part_methods.get(path)
-    if target is None:
-        machine.part_methods.keep(path, target := ResolvedPath(machine.interface, path), len(path))
-    return target
-
-
 def part_at(machine: MachineView, steps: Iterable[tuple[Part, Any]]) -> Any:
     """Returns the object at the end of a path, or None if it does not exist yet."""
     target: Any = machine.state
@@ -275,31 +166,3 @@ def part_at(machine: MachineView, steps: Iterable[tuple[Part, Any]]) -> Any:
         if part.key is not None and (target := target.get(key)) is None:
             break
     return target
-
-
-def frees_space(machine: MachineView, entry: bytes) -> bool:
-    """Returns whether the call is marked as freeing space. An entry that is no valid call is accepted too: it adds
-    nothing, and applying it gives the caller the right error.
-    """
-    if not machine.has_begun:
-        return True
-    interface = machine.interface
-    try:
-        call = read_call(entry)
-        steps = resolved_path(machine, path).steps if (path := bytes(call.path)) else []
-    except ValueError, RecursionError, msgspec.MsgspecError:
-        return True
-    signature = (steps[-1][0] if steps else interface).layout.commands.get(call.name)
-    if signature is None:
-        return True
-    if isinstance(signature.frees_space, bool):
-        return signature.frees_space
-    if (target := part_at(machine, steps)) is None:
-        return False  # the call would create the part
-    name = f"{steps[-1][0].name}.{call.name}" if steps else call.name
-    try:
-        return machine.versions.for_callers(name, signature, call.version).test(
-            signature.frees_space, target, call.arguments
-        )
-    except Refused:
-        return False

@@ -1,0 +1,1 @@
+"""Deterministic classes, whose commands every node runs."""
