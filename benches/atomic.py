@@ -17,11 +17,11 @@ from cluster import DATA, free_ports
 from orders import ORDER, Order
 
 from raftify_ffi import Config, Raft, Replicated, Table, command
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._model.store import placed
 from raftify_ffi._model.store_interface import Batch
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 GOAL = 1.25
 ROWS = 10_000

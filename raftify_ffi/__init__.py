@@ -75,40 +75,19 @@ from ._errors import (
     WrongDirectory,
 )
 from ._ffi.library import version as _version
-from ._legacy.old_modules import register as _register_old_modules
+from ._old_data.old_modules import register as _register_old_modules
 from ._util.process_hooks import register as _register_process_hooks
 lazy from . import cli as cli
 lazy from . import compat as compat
 lazy from . import kit as kit
 lazy from . import testing as testing
+lazy from ._classes.definition.methods import Command, Query, command, on_activation, query
+lazy from ._classes.definition.replicated import Replicated
+lazy from ._classes.timed import Timed
 lazy from ._client.blocking import BlockingClient, connect_blocking
 lazy from ._client.blocking_watch import BlockingWatch
 lazy from ._client.client import RaftServiceClient
-lazy from ._legacy.deserializers import (
-    set_confchange_context_deserializer,
-    set_confchangev2_context_deserializer,
-    set_entry_context_deserializer,
-    set_entry_data_deserializer,
-    set_fsm_deserializer,
-    set_log_entry_deserializer,
-    set_message_context_deserializer,
-    set_snapshot_data_deserializer,
-)
-lazy from ._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-lazy from ._legacy.messages import (
-    ConfChangeRequest,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfChangeV2,
-    ConfState,
-    Entry,
-    EntryType,
-    Message,
-    MessageType,
-    Snapshot,
-    SnapshotMetadata,
-)
+lazy from ._datastore.datastore import Datastore
 lazy from ._model.config import Config
 lazy from ._model.digests import (
     CheckProgress,
@@ -169,18 +148,39 @@ lazy from ._model.tls import TlsConfig
 lazy from ._node.blocking import BlockingRaft
 lazy from ._node.blocking_leadership import BlockingLeadership
 lazy from ._node.leadership import Leadership
-lazy from ._node.legacy_handle import RaftNode
 lazy from ._node.raft import Raft, wait_for_termination
-lazy from ._replicated.codec.json_type import Json
-lazy from ._replicated.codec.since import Since
-lazy from ._replicated.datastore.base import Datastore
-lazy from ._replicated.definition.methods import Command, Query, command, on_activation, query
-lazy from ._replicated.definition.replicated import Replicated
-lazy from ._replicated.table.index_markers import Index, Unique
-lazy from ._replicated.table.index_view import IndexView
-lazy from ._replicated.table.typed import Table
-lazy from ._replicated.timed import Timed
+lazy from ._raftify_py.deserializers import (
+    set_confchange_context_deserializer,
+    set_confchangev2_context_deserializer,
+    set_entry_context_deserializer,
+    set_entry_data_deserializer,
+    set_fsm_deserializer,
+    set_log_entry_deserializer,
+    set_message_context_deserializer,
+    set_snapshot_data_deserializer,
+)
+lazy from ._raftify_py.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+lazy from ._raftify_py.messages import (
+    ConfChangeRequest,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    ConfChangeV2,
+    ConfState,
+    Entry,
+    EntryType,
+    Message,
+    MessageType,
+    Snapshot,
+    SnapshotMetadata,
+)
+lazy from ._raftify_py.node_handle import RaftNode
 lazy from ._run import run
+lazy from ._tables.index_markers import Index, Unique
+lazy from ._tables.index_view import IndexView
+lazy from ._tables.typed import Table
+lazy from ._values.types.json_type import Json
+lazy from ._values.types.since import Since
 lazy from .cli import cli_main
 lazy from .compat import AbstractLogEntry, AbstractStateMachine
 

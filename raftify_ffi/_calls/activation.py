@@ -9,13 +9,13 @@ from typing import Final
 import msgspec
 from msgspec import msgpack
 
+from .._classes.definition.description import Description
+from .._classes.definition.interface import LIBRARY
 from .._errors import ApplyError, FormatTooNew, InvalidArgument
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
+from .._formats import CARRY_OVER_FORMAT
 from .._model.status import LibraryFormat
 from .._model.watch import Plain
-from .._replicated.definition.description import Description
-from .._replicated.definition.interface import LIBRARY
-from .._replicated.formats import CARRY_OVER_FORMAT
 from .caller import Caller
 from .routes import call_prefix
 

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from .._bridge.proposals import Outbox
+from .._classes.definition.methods import Method, Query
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
@@ -24,7 +25,6 @@ from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Role, Status, not_joined
 from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
-from .._replicated.definition.methods import Method, Query
 from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .calls import Path

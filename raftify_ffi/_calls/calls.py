@@ -7,19 +7,19 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
+from .._classes.definition.class_rules import rules_of
+from .._classes.definition.description import query_at
+from .._classes.definition.interface import Interface
+from .._classes.definition.methods import Command, Method
+from .._classes.definition.part_paths import PartMethod, ResolvedPath
+from .._classes.definition.replicated import interface_of, signature_of
+from .._classes.definition.signature import Signature, wrong_call
+from .._classes.versions.history import refused
+from .._classes.versions.result_fields import unchecked_fields
 from .._errors import InvalidArgument, plain_copy
-from .._replicated.definition.class_rules import rules_of
-from .._replicated.definition.description import query_at
-from .._replicated.definition.interface import Interface
-from .._replicated.definition.methods import Command, Method
-from .._replicated.definition.part_paths import PartMethod, ResolvedPath
-from .._replicated.definition.replicated import interface_of, signature_of
-from .._replicated.definition.signature import Signature, wrong_call
-from .._replicated.formats import NEWEST_FORMAT
-from .._replicated.versions.history import refused
-from .._replicated.versions.result_fields import unchecked_fields
+from .._formats import NEWEST_FORMAT
 from .._util.numpy_numbers import encode_numpy
-lazy from .._replicated.machine.machine import Machine
+lazy from .._machine.base import Machine
 
 #: The maximum number of characters of a path to quote in a message.
 _MAX_PATH_CHARS: Final = 200

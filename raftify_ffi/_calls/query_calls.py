@@ -6,16 +6,16 @@ from typing import Any
 import msgspec
 
 from .._apply.query_ticket import SLOW_QUERY_ADVICE
+from .._classes.definition.class_rules import rules_of
+from .._classes.definition.methods import Command, Query
+from .._classes.definition.replicated import interface_of, signature_of, versions_of
+from .._classes.definition.signature import Signature
+from .._classes.versions.result_fields import unchecked_fields
+from .._classes.versions.results import check_no_defaults, result_reader
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused
 from .._model.call_format import expecting
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
-from .._replicated.definition.class_rules import rules_of
-from .._replicated.definition.methods import Command, Query
-from .._replicated.definition.replicated import interface_of, signature_of, versions_of
-from .._replicated.definition.signature import Signature
-from .._replicated.versions.result_fields import unchecked_fields
-from .._replicated.versions.results import check_no_defaults, result_reader
 from .calls import Path, beginning_of, check_migrated_arguments
 
 

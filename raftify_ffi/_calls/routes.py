@@ -6,11 +6,11 @@ from typing import Any
 
 from msgspec import msgpack
 
-from .._replicated.definition.interface import Interface
-from .._replicated.definition.methods import Method
-from .._replicated.definition.part_paths import Recent
-from .._replicated.definition.signature import Signature
-from .._replicated.versions.results import result_reader
+from .._classes.definition.interface import Interface
+from .._classes.definition.methods import Method
+from .._classes.definition.part_paths import Recent
+from .._classes.definition.signature import Signature
+from .._classes.versions.results import result_reader
 from .calls import Path
 
 #: The routes of recent commands, by method, or by method and encoded path. Clients that 0.2.0 pickled name this class.

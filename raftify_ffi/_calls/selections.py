@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from .._classes.definition.methods import Method, Query
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.native_config import checked
 from .._model.watch import Question, Watch
-from .._replicated.definition.methods import Method, Query
 from .calls import Path
 from .query_calls import question_of
 

@@ -14,9 +14,9 @@ from typing import Any, Literal, Protocol, overload
 from .._calls.caller import caller_of
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
+from .._classes.definition.methods import Method, Query
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
-from .._legacy.messages import ConfChangeRequest, ConfChangeV2
 from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
 from .._model.members import MemberChanges
@@ -25,7 +25,7 @@ from .._model.status import SnapshotInfo, Status
 from .._model.store import Buffer
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.definition.methods import Method, Query
+from .._raftify_py.messages import ConfChangeRequest, ConfChangeV2
 from .blocking_watch import BlockingWatch
 from .client import RaftServiceClient
 from .client_threads import ClientThreads

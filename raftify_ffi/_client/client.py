@@ -21,13 +21,11 @@ from .._calls.caller import Caller
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import ClientAt, Within
+from .._classes.definition.methods import Method, Query
 from .._errors import InvalidArgument
 from .._ffi.client import NativeClient
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
-from .._legacy.aliases import also
-from .._legacy.eraftpb import encode_message
-from .._legacy.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._model.address import checked_address, checked_node_id
 from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
@@ -43,7 +41,9 @@ from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
 from .._model.url import ClusterUrl, cluster_of
 from .._model.watch import Watch
-from .._replicated.definition.methods import Method, Query
+from .._raftify_py.aliases import also
+from .._raftify_py.eraftpb import encode_message
+from .._raftify_py.messages import ConfChangeRequest, ConfChangeV2, Message
 from .._telemetry.tracing import trace_proposals
 from .client_caller import ClientCaller
 

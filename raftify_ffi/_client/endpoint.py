@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from .._calls.caller import Cluster
+from .._classes.definition.methods import Method
 from .._ffi.durations import Duration
 from .._ffi.timeouts import Timeout
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
@@ -12,7 +13,6 @@ from .._model.members import MemberChanges
 from .._model.status import SnapshotInfo
 from .._model.store import Buffer
 from .._model.watch import Watch
-from .._replicated.definition.methods import Method
 
 
 class Endpoint(Cluster, Protocol):

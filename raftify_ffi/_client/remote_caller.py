@@ -14,14 +14,14 @@ from .._calls.caller import Caller
 from .._calls.calls import Path, check_method, check_migrated_arguments, owner_of, with_active_version
 from .._calls.query_calls import late_query, question_of
 from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
+from .._classes.definition.description import Description, describe_method
+from .._classes.definition.interface import LIBRARY, Interface
+from .._classes.definition.methods import Command, Method, Query
+from .._classes.definition.replicated import interface_of, signature_of, versions_of
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.timeouts import Timeout
 from .._model.credentials import Credentials
 from .._model.watch import Plain
-from .._replicated.definition.description import Description, describe_method
-from .._replicated.definition.interface import LIBRARY, Interface
-from .._replicated.definition.methods import Command, Method, Query
-from .._replicated.definition.replicated import interface_of, signature_of, versions_of
 from .repeat import Repeat, Repeater, Schedule
 
 #: The delay before a retry while the cluster is being bootstrapped.

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, MutableMapping
 from contextlib import contextmanager
 from typing import Any, Final
 
-from .._legacy.loggers import Slogger
+from .._raftify_py.loggers import Slogger
 from .._util.escape import escape, escape_traceback
 from .._util.monkey_patching import handle_in_greenlet
 from .._util.package_files import CODE_PREFIX
@@ -33,7 +33,7 @@ _LEVEL_BY_NAME: Final = {
     "critical": logging.CRITICAL,
     "crit": logging.CRITICAL,
 }
-_LEGACY_LOGGERS_FILE: Final = f"{CODE_PREFIX}_legacy/loggers.py"
+_LEGACY_LOGGERS_FILE: Final = f"{CODE_PREFIX}_raftify_py/loggers.py"
 
 
 def _prepare_record(record: logging.LogRecord) -> bool:

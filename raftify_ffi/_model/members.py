@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from .._errors import InvalidArgument, MembershipError
 from .._ffi.timeouts import DEFAULT, Timeout
-from .._legacy.messages import ConfChangeRequest, ConfChangeSingle, ConfChangeType, ConfChangeV2
+from .._raftify_py.messages import ConfChangeRequest, ConfChangeSingle, ConfChangeType, ConfChangeV2
 from .._util.lazy_call import Call
 from .address import checked_address, checked_node_id
 from .reentrancy import refuse_inside_store

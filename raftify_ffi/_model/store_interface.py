@@ -1,6 +1,6 @@
 """`Store`: the one interface between a node and its state, and the optional `Digests`, `Quota` and `Prepare`.
 
-It is implemented for replicated classes (`_replicated/machine/machine.py`), for SQL (`_sql/node_store.py`), and for an
+It is implemented for replicated classes (`_machine/base.py`), for SQL (`_sql/node_store.py`), and for an
 application's own store (`_apply/byte_store.py`). Apart from queries and `check_switch`, a node calls one method at a time.
 """
 

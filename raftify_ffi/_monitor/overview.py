@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from .._replicated.definition.layout import Layout
-from .._replicated.definition.replicated import layout_of
+from .._classes.definition.layout import Layout
+from .._classes.definition.replicated import layout_of
 from .._util.escape import escape
 
 JOB_STATES: Final = ("waiting", "delayed", "taken", "dead")

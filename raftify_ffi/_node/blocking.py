@@ -13,6 +13,7 @@ from .._client.blocking_watch import BlockingWatch
 from .._client.client import RaftServiceClient, client_for
 from .._client.client_threads import ClientThreads
 from .._client.endpoint import Endpoint
+from .._context.moment import RUNNING
 from .._errors import Closed, Forked, LeadershipLost, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, seconds
@@ -23,7 +24,6 @@ from .._model.native_config import checked
 from .._model.status import Status
 from .._model.ticket import ClusterJoinTicket
 from .._model.tls import TlsConfig
-from .._replicated.context import RUNNING
 from .blocking_leadership import BlockingLeadership
 from .join import ClusterJoin
 from .probes import not_ready

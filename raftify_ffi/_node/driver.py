@@ -9,19 +9,19 @@ from typing import Any, NoReturn
 from .._apply.byte_store import ByteStore, inspect_store
 from .._calls.routes import Routes
 from .._capacity.plan import NodePlan
+from .._classes.definition.class_rules import ClassKind, rules_of
+from .._classes.definition.replicated import Replicated
 from .._errors import InvalidArgument
 from .._model.config import Config
 from .._model.reentrancy import refuse_inside_store
 from .._model.store_interface import Store
 from .._model.store_kind import SQL_STORE
 from .._model.wrong_cluster import SQL_CLUSTER
-from .._replicated.definition.class_rules import ClassKind, rules_of
-from .._replicated.definition.replicated import Replicated
 from .byte_services import ByteServices
 from .node_caller import NodeCaller
 from .services import NodeAccess, StoreServices
 lazy from .classes.class_driver import ClassDriver
-lazy from .classes.datastore_driver import DatastoreDriver
+lazy from .datastore.datastore_driver import DatastoreDriver
 
 
 def driver_for(original: object, check_unused: Callable[[object], None]) -> StoreDriver:

@@ -17,14 +17,12 @@ from .._calls import integrity
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
+from .._classes.definition.methods import Method, Query
 from .._errors import Closed, InvalidArgument, InvalidConfig, RaftError, RaftTimeout, plain_copy
 from .._ffi.durations import Duration
 from .._ffi.logs import raft_log
 from .._ffi.node import NativeNode
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, seconds
-from .._legacy.aliases import also
-from .._legacy.eraftpb import encode_message
-from .._legacy.messages import Message
 from .._model.address import checked_address, checked_node_id
 from .._model.config import Config, credentials_of
 from .._model.credentials import Credential, Credentials, FilePath
@@ -40,7 +38,9 @@ from .._model.store import Buffer, command_bytes
 from .._model.ticket import ClusterJoinTicket, ticket_for_node
 from .._model.tls import TlsConfig
 from .._model.watch import Watch
-from .._replicated.definition.methods import Method, Query
+from .._raftify_py.aliases import also
+from .._raftify_py.eraftpb import encode_message
+from .._raftify_py.messages import Message
 from .._telemetry.metrics import metrics_of
 from .._telemetry.tracing import trace_proposals
 from .._util.cancel_scope import despite_cancellation
@@ -55,9 +55,9 @@ from .running import RunningNode
 from .set_version import set_version
 from .voter_replacement import replace_lost_voters
 lazy from .._client.client import RaftServiceClient, client_for
+lazy from .._raftify_py.node_handle import RaftNode
 lazy from .blocking import BlockingRaft
 lazy from .join import ClusterJoin
-lazy from .legacy_handle import RaftNode
 
 
 class Raft[S]:

@@ -18,13 +18,13 @@ from typing import Any, Final, NamedTuple
 from .._apply.faults import LocalFault
 from .._capacity.plan import AMPLE_PLAN, DiskPlan, NodePlan, ShareOwner
 from .._errors import Closed
+from .._formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from .._model.digests import StateDigest
 from .._model.prepare import PrepareBatch, Verdict
 from .._model.status import ShareStatus
 from .._model.store import Answer
 from .._model.store_interface import Apply, Batch, Digests, Prepare, Quota, Store, StoreFacts, SwitchRequest
 from .._model.store_kind import SQL_PAGES_NAME, SQL_PAGES_VERSION, SQL_STORE, sqlite_version_hash
-from .._replicated.formats import NEWEST_FORMAT, PREPARED_SQL_FORMAT, SQL_FORMAT
 from .._util.threads import in_thread
 from .format import read_entry
 from .node.files import finish_in_thread

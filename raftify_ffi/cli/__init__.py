@@ -19,7 +19,7 @@ import sys
 import threading
 from collections.abc import Sequence
 
-from .._legacy.aliases import also
+from .._raftify_py.aliases import also
 lazy from ._app import execute
 
 __all__ = ["cli_main", "main"]

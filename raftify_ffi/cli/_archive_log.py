@@ -7,11 +7,11 @@ from typing import Any, Final, NamedTuple
 
 import click
 
+from .._admin.call_summaries import shown
+from .._admin.change_summaries import changes_of
 from .._archive.catalog import Catalog, Extent
 from .._archive.layout import Chunk
 from .._model.store_kind import SQL_STORE
-from .._replicated.datastore.display import changes_of
-from .._replicated.snapshot.display import shown
 from . import _archive_source as archives
 from . import _decode, _options, _progress, _render
 from ._exit import InvalidUsage

@@ -12,9 +12,9 @@ from typing import Any
 
 import click
 
+from .._classes.snapshot.framing import head_of
 from .._errors import FormatTooNew, InvalidConfig, RaftError
 from .._model.status import SnapshotInfo
-from .._replicated.snapshot.framing import head_of
 from . import _arguments, _backup_streams, _cluster, _node_backups, _options, _persisted, _progress, _render
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._import import parse_peers

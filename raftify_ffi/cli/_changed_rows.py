@@ -5,15 +5,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from .._admin.logged_entries import Fields, changes_as_json, datastore_entry, fields_after, fields_in_state
 from .._errors import RaftError
-from .._replicated.inspection.json_text import json_line
-from .._replicated.inspection.logged_entries import (
-    Fields,
-    changes_as_json,
-    datastore_entry,
-    fields_after,
-    fields_in_state,
-)
+from .._values.json.json_text import json_line
 from ._table_output import row_name
 lazy from .._bridge.recording import recorded
 lazy from .._ffi.offline import inspect

@@ -9,9 +9,9 @@ from typing import Any
 
 import click
 
-from .._legacy.deserializers import get_deserializer
-from .._replicated.datastore.display import changes_of
-from .._replicated.snapshot.display import shown as objects_entry
+from .._admin.call_summaries import shown as objects_entry
+from .._admin.change_summaries import changes_of
+from .._raftify_py.deserializers import get_deserializer
 from . import _arguments, _decode, _options, _render
 from ._exit import CliError, InvalidUsage
 lazy from .._ffi.offline import inspect

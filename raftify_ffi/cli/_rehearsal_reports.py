@@ -7,7 +7,7 @@ import click
 
 from . import _render
 from ._exit import CliError
-lazy from .._replicated.machine.deployment import Deployment
+lazy from .._machine.deployment import Deployment
 lazy from ..testing._rehearsal import Rehearsal
 
 

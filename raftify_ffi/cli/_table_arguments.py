@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from .._replicated.inspection.json_text import InvalidValue, MalformedJson, json_line, parse_json
+from .._values.json.json_text import InvalidValue, MalformedJson, json_line, parse_json
 from . import _arguments, _endpoints, _options
 from ._exit import InvalidUsage
 

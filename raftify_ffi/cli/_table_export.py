@@ -8,9 +8,9 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import IO, Final
 
-from .._replicated.inspection.json_text import json_line
-from .._replicated.inspection.stored_field import StoredField
-from .._replicated.inspection.stored_state import StoredState
+from .._admin.stored_field import StoredField
+from .._admin.stored_state import StoredState
+from .._values.json.json_text import json_line
 from . import _progress, _render, _table_sources
 from ._exit import CliError, InvalidUsage
 from ._table_output import counted, progress_bar

@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import IO, Any, Final, NamedTuple
 
+from .._admin.stored_field import StoredField
 from .._errors import Refused
-from .._replicated.inspection.json_form import json_form
-from .._replicated.inspection.json_text import InvalidValue, MalformedJson, UnknownField, at, parse_json
-from .._replicated.inspection.stored_field import StoredField
+from .._values.json.json_form import json_form
+from .._values.json.json_text import InvalidValue, MalformedJson, UnknownField, at, parse_json
 from . import _json_lines, _progress, _render, _table_sources
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
 from ._table_output import counted, progress_bar

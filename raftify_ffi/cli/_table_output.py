@@ -11,9 +11,9 @@ import click
 lazy from rich import cells
 lazy from rich.text import Text
 
-from .._replicated.inspection.json_text import json_line
-from .._replicated.inspection.stored_field import StoredField
+from .._admin.stored_field import StoredField
 from .._util.models import UNSET_KEY
+from .._values.json.json_text import json_line
 from . import _render
 
 #: The first rows decide the widths of the columns, so that any number of rows can follow.

@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from .._admin.recorded_state import RecordedState, recorded_state
+from .._admin.stored_field import Row, StoredField
+from .._admin.stored_state import StoredState, open_state
+from .._admin.table_admin import TableAdmin
 from .._bridge.recording import recorded
+from .._classes.admin_calls import IndexInfo, Listing, Page
 from .._ffi.offline import extract_state
-from .._replicated.admin.calls import IndexInfo, Listing, Page
-from .._replicated.admin.client import TableAdmin
-from .._replicated.inspection.recorded_state import RecordedState, recorded_state
-from .._replicated.inspection.stored_field import Row, StoredField
-from .._replicated.inspection.stored_state import StoredState, open_state
 from .._util.cancel_scope import cancel_all
 from . import _backup_streams, _cluster, _node_backups, _persisted, _progress, _render, _table_arguments
 from ._exit import CliError, ExitCode, InvalidUsage, failing_at_broken_pipe

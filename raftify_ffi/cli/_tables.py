@@ -8,12 +8,12 @@ from typing import Any, Final
 
 import click
 
-from .._replicated.admin.calls import IndexInfo
-from .._replicated.datastore.repairs import RowChange
-from .._replicated.inspection.json_form import JsonForm, json_form
-from .._replicated.inspection.json_text import InvalidValue, at, json_line
-from .._replicated.inspection.stored_field import Row, StoredField
-from .._replicated.table.byte_table import end_of_prefix
+from .._admin.stored_field import Row, StoredField
+from .._classes.admin_calls import IndexInfo
+from .._datastore.admin.repairs import RowChange
+from .._tables.byte_table import end_of_prefix
+from .._values.json.json_form import JsonForm, json_form
+from .._values.json.json_text import InvalidValue, at, json_line
 from . import _arguments, _options, _paging, _progress, _render, _table_arguments, _table_output, _table_sources
 from ._exit import CliError, InvalidUsage
 from ._table_arguments import TableCommand, as_word, typed

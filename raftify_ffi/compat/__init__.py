@@ -14,7 +14,7 @@ from .._errors import (
     SnapshotError,
     WrongArgumentError,
 )
-from .._legacy.deserializers import (
+from .._raftify_py.deserializers import (
     set_confchange_context_deserializer,
     set_confchangev2_context_deserializer,
     set_entry_context_deserializer,
@@ -24,8 +24,8 @@ from .._legacy.deserializers import (
     set_message_context_deserializer,
     set_snapshot_data_deserializer,
 )
-from .._legacy.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
-from .._legacy.messages import ConfChangeRequest, ConfState
+from .._raftify_py.loggers import AbstractLogger, OverflowStrategy, Severity, Slogger
+from .._raftify_py.messages import ConfChangeRequest, ConfState
 from ..cli import cli_main
 from ._abstract import AbstractLogEntry, AbstractStateMachine
 from ._client import RaftServiceClient

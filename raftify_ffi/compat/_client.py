@@ -4,8 +4,8 @@ import json
 
 from .._client import client as _client
 from .._ffi.timeouts import DEFAULT, Timeout
-from .._legacy.aliases import also
 from .._model.ticket import ClusterJoinTicket
+from .._raftify_py.aliases import also
 from ._enums import InitialRole
 from ._messages import Bytes, as_bytes
 from ._peers import as_ticket

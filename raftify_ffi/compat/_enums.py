@@ -2,9 +2,9 @@
 
 import enum
 
-from .._legacy import messages as _types
 from .._model import peers as _peers
 from .._model import raft_config as _raft_config
+from .._raftify_py import messages as _types
 
 
 class _Named(enum.IntEnum):

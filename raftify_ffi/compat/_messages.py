@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._errors import InvalidArgument
-from .._legacy import messages as _types
 from .._model.store import Buffer
+from .._raftify_py import messages as _types
 from ._enums import ConfChangeTransition, ConfChangeType, EntryType, MessageType
 
 #: The types that the compiled module accepts as bytes.

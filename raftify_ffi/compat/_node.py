@@ -1,8 +1,8 @@
 """`RaftNode` with the return values and accepted command types of raftify-py."""
 
 from .._ffi.timeouts import DEFAULT, Timeout
-from .._legacy.aliases import also
-from .._node import legacy_handle as _handle
+from .._raftify_py import node_handle as _handle
+from .._raftify_py.aliases import also
 from ._enums import InitialRole
 from ._messages import Bytes, as_bytes
 from ._peers import Peer, Peers

@@ -9,13 +9,13 @@ from typing import Any, cast
 from .._ffi.durations import Duration
 from .._ffi.logs import loggers_of
 from .._ffi.timeouts import DEFAULT, Timeout
-from .._legacy.aliases import also
 from .._model.config import Config
 from .._model.credentials import Credential, FilePath
 from .._model.peers import Peers
 from .._model.ticket import contacts_of
 from .._model.tls import TlsConfig
 from .._node import raft as _node
+from .._raftify_py.aliases import also
 from .._util.lazy_call import Call
 from ._node import RaftNode
 from ._peers import ClusterJoinTicket, as_ticket, ticket_for

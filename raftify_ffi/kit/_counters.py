@@ -3,11 +3,11 @@
 from typing import TYPE_CHECKING, ClassVar
 
 from .. import Replicated, command, query
+from .._classes.definition.costs import costs
 from .._client.blocking_watch import BlockingWatch
 from .._model.watch import Watch
-from .._replicated.definition.costs import costs
-from .._replicated.table.ordered import OrderedTable
-from .._replicated.table.table_dict import DictField
+from .._tables.ordered import OrderedTable
+from .._tables.table_dict import DictField
 from ._common.declaration import kit_part
 from ._common.lengths import MAX_NAME_CHARS, check_length
 from ._common.paging import PageSize, page_of

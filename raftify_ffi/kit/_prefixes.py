@@ -12,11 +12,11 @@ from msgspec import Meta, msgpack
 
 from .. import Refused, Replicated, command
 from .._capacity.ledger import Measured
+from .._classes.definition.costs import costs
+from .._classes.definition.format_markers import added_in
 from .._model.call_format import read_call
 from .._model.url import is_prefix
-from .._replicated.definition.costs import costs
-from .._replicated.definition.format_markers import added_in
-from .._replicated.table.typed import Table
+from .._tables.typed import Table
 from ._common.declaration import kit_part
 
 #: Every node tracks the size of each such prefix.

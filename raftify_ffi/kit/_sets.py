@@ -7,15 +7,15 @@ from operator import itemgetter
 from typing import Annotated, Any, ClassVar, Final
 
 from .. import ProposalTooLarge, Replicated, command, query
+from .._classes.definition.arguments import MAX_COMMAND_ITEMS
+from .._classes.definition.costs import costs, reserve_result
+from .._classes.definition.format_markers import Added, Removed
 from .._client.blocking_watch import BlockingWatch
+from .._context.restored_fields import lost_in
 from .._errors import InvalidArgument
-from .._replicated.definition.arguments import MAX_COMMAND_ITEMS
-from .._replicated.definition.costs import costs, reserve_result
-from .._replicated.definition.format_markers import Added, Removed
-from .._replicated.restored import lost_in
-from .._replicated.table.byte_table import entry_size
-from .._replicated.table.field import pieces
-from .._replicated.table.ordered import GroupedTable, StoredGroups, group_overhead, in_order
+from .._tables.byte_table import entry_size
+from .._tables.field import pieces
+from .._tables.ordered import GroupedTable, StoredGroups, group_overhead, in_order
 from ._common.declaration import kit_part
 from ._common.grouped_rows import GroupedRows
 from ._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length

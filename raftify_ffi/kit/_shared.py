@@ -4,8 +4,8 @@ from itertools import islice
 from typing import Annotated
 
 from .. import Replicated, query
-from .._replicated.definition.accounts import containers_in
-from .._replicated.definition.format_markers import Added
+from .._classes.definition.accounts import containers_in
+from .._classes.definition.format_markers import Added
 from ._channels.state import Channels
 from ._counters import Counters
 from ._dicts.state import Dicts

@@ -12,13 +12,13 @@ from .._apply.faults import is_node_fault
 from .._apply.offline import apply_command, restore_snapshot
 from .._apply.replies import text_of
 from .._checks.mistakes.finder import MistakeFinder
-from .._checks.mistakes.shared_objects import check_shared_objects
+from .._classes.definition.part_paths import ResolvedPath
+from .._classes.definition.replicated import Replicated, signature_of
+from .._deterministic.checks.shared_objects import check_shared_objects
+from .._deterministic.inactive_fields import inactive_fields
 from .._errors import InvalidArgument
 from .._model.store import Applied, placed
-from .._replicated.definition.part_paths import ResolvedPath
-from .._replicated.definition.replicated import Replicated, signature_of
-from .._replicated.machine.inactive_fields import inactive_fields
-from .._replicated.machines import new_machine
+from .._new_machine import new_machine
 from ._states import State, snapshot_of, state_of_object
 
 

@@ -10,11 +10,11 @@ from typing import Any, Final, NamedTuple
 from .. import Replicated
 from .._apply.byte_store import inspect_store
 from .._checks.mistakes.finder import MistakeFinder
+from .._classes.definition.class_rules import ReplayedCode, replayed_code
+from .._classes.definition.datastore_hints import Benefit, with_hint
+from .._classes.definition.replicated import interface_of
 from .._errors import InvalidArgument
-from .._replicated.definition.class_rules import ReplayedCode, replayed_code
-from .._replicated.definition.datastore_hints import Benefit, with_hint
-from .._replicated.definition.replicated import interface_of
-from .._replicated.machines import new_machine
+from .._new_machine import new_machine
 from ._process import ENVIRONMENTS, Process
 from ._script import Answer, Record, Request, Step, steps_of
 from ._states import difference

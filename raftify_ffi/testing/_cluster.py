@@ -15,6 +15,7 @@ from .. import Query, Replicated
 from .._calls.caller import caller_of
 from .._calls.calls import Path as PartPath
 from .._calls.selections import At
+from .._classes.definition.methods import Method
 from .._errors import (
     Closed,
     ConnectionFailed,
@@ -27,12 +28,11 @@ from .._errors import (
 )
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
-from .._legacy.messages import Message, MessageType
 from .._model.config import Config, credentials_of
 from .._model.raft_config import RaftConfig
 from .._model.status import Role, Status
 from .._node.raft import Raft
-from .._replicated.definition.methods import Method
+from .._raftify_py.messages import Message, MessageType
 from .._util.introspect import signature
 from ._equality import Comparison
 from ._links import Links

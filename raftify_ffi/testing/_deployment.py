@@ -1,9 +1,9 @@
 """Compares two releases of a datastore for `rehearse`, to find out whether a restart is enough."""
 
-from .._replicated.datastore.advice import short_advice
-from .._replicated.datastore.merging import as_recorded, merge
-from .._replicated.datastore.retired import misspelled_entries
-from .._replicated.machine.deployment import Deployment
+from .._datastore.releases.advice import short_advice
+from .._datastore.releases.merging import as_recorded, merge
+from .._datastore.releases.retired import misspelled_entries
+from .._machine.deployment import Deployment
 from ._describe import Described
 
 

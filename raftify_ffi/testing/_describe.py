@@ -10,7 +10,7 @@ import msgspec
 from .._checks.releases.hashing.fingerprint import fingerprint_of
 from .._checks.releases.release import Release, release_of
 from .._checks.releases.source_reader import source_digests_of
-from .._replicated.datastore.schema import OwnSchema
+from .._datastore.state.schema import OwnSchema
 from .._util.imported_files import globals_of
 from .._util.module_origins import is_application
 from ._alone import Alone

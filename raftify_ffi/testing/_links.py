@@ -20,7 +20,7 @@ import threading
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from .._legacy.eraftpb import varint
+from .._raftify_py.eraftpb import varint
 from .._util.cancel_scope import cancel_all
 from ._ports import free_ports
 

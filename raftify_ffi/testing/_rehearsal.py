@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from .._admin.call_summaries import shown
+from .._admin.change_summaries import changes_of
 from .._bridge.recording import Recording, recorded, recorded_backup
 from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
-from .._replicated.datastore.display import changes_of
-from .._replicated.machine.deployment import Deployment
-from .._replicated.snapshot.display import shown
-from .._replicated.versions.schema import Change
+from .._classes.versions.differences import Change
+from .._machine.deployment import Deployment
 from ._deployment import compare_releases
 from ._describe import Describe, Described
 from ._process import ENVIRONMENTS, Process

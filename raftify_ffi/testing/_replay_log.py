@@ -14,7 +14,7 @@ from .._apply.replies import text_of
 from .._bridge.recording import Recording
 from .._checks.releases.log_replay import LogReplay, ReplayedEntry, UnsupportedEntry
 from .._errors import Refused
-from .._replicated.machine.deployment import Deployment
+from .._machine.deployment import Deployment
 from ._alone import Alone
 from ._crashes import Crashes
 from ._peak_memory import peak_memory, reset_peak_memory

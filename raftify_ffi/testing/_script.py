@@ -7,12 +7,12 @@ import msgspec
 
 from .. import Query, Replicated
 from .._calls.calls import Path, beginning_of
+from .._classes.definition.interface import Interface
+from .._classes.definition.methods import Command, Method
+from .._classes.definition.replicated import interface_of, signature_of
 from .._errors import InvalidArgument
+from .._formats import NEWEST_FORMAT, prefix_for
 from .._model.store import contiguous_bytes
-from .._replicated.definition.interface import Interface
-from .._replicated.definition.methods import Command, Method
-from .._replicated.definition.replicated import interface_of, signature_of
-from .._replicated.formats import NEWEST_FORMAT, prefix_for
 
 
 class Call[S]:

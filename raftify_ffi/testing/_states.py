@@ -10,11 +10,11 @@ from typing import Any, Final
 import msgspec
 
 from .. import Replicated
-from .._replicated.codec.table_types import TableBacked
-from .._replicated.context import RESERVED_ATTRIBUTE
+from .._context.moment import RESERVED_ATTRIBUTE
 from .._util.models import is_model
+from .._values.types.table_types import TableBacked
+lazy from .._machine.base import Machine
 lazy from .._model.store_interface import Store
-lazy from .._replicated.machine.machine import Machine
 
 #: The values in a state as text, by path.
 State = dict[str, str]

@@ -77,7 +77,7 @@ def _load(setup: Setup) -> Callable[[], Any]:
 
 
 def _run(factory: Callable[[], Any], data: bytes) -> msgspec.Struct:
-    from .._replicated.context import RUNNING
+    from .._context.moment import RUNNING
     from ._describe import Describe, describe
     from ._replay import replay
     from ._replay_log import ReplayLog, replay_log

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from raftify_ffi._ffi.library import library_path
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._formats import NEWEST_FORMAT
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -10,13 +10,13 @@ from typing import Any, Final
 
 import msgspec
 
-from ..._replicated.context import RUNNING
-from ..._replicated.definition.datastore_hints import Benefit, with_hint
-from ..._replicated.definition.interface import ALARM_HANDLER, Interface
-from ..._replicated.definition.signature import Signature
-from ..._replicated.machine.findings import Check, Finding, Findings
-from ..._replicated.machine.mistake_checks import CallChecks
-from ..._replicated.timed import Timed
+from ..._classes.definition.datastore_hints import Benefit, with_hint
+from ..._classes.definition.interface import ALARM_HANDLER, Interface
+from ..._classes.definition.signature import Signature
+from ..._classes.host.findings import Check, Finding, Findings
+from ..._classes.host.mistake_checks import CallChecks
+from ..._classes.timed import Timed
+from ..._context.moment import RUNNING
 from ..._util.models import is_model
 from ..._util.module_origins import is_application, is_standard
 from .call_observer import Caller, CallObserver, ObservedCall

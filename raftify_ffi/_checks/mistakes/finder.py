@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.findings import Finding, Findings
-from ..._replicated.machine.host import MachineHost
-from ..._replicated.machine.machine import Machine
-from ..._replicated.machine.mistake_checks import MistakeChecks
+from ..._classes.definition.interface import Interface
+from ..._classes.host.findings import Finding, Findings
+from ..._classes.host.machine_host import MachineHost
+from ..._classes.host.mistake_checks import MistakeChecks
+from ..._machine.base import Machine
 from .calls import CallCheck
 from .suspended_handlers import find_suspended_handlers
 

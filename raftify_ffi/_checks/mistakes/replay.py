@@ -1,8 +1,8 @@
 """The warning for a release that replays its own log to another state (S47, checked replay)."""
 
-from ..._replicated.definition.datastore_hints import Benefit, with_hint
-from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.findings import Check, Finding
+from ..._classes.definition.datastore_hints import Benefit, with_hint
+from ..._classes.definition.interface import Interface
+from ..._classes.host.findings import Check, Finding
 from .silencing import is_state_field_silenced
 
 

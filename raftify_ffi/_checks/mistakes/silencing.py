@@ -7,8 +7,8 @@ import linecache
 from contextlib import suppress
 from typing import Any
 
-from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.findings import Check
+from ..._classes.definition.interface import Interface
+from ..._classes.host.findings import Check
 from ..._util.ignore_comments import IGNORE_COMMENT, has_ignore_comment
 
 

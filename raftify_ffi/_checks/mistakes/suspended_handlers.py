@@ -4,9 +4,9 @@ import inspect
 from collections.abc import Callable
 from contextlib import suppress
 
-from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.findings import Check, Finding
-from ..._replicated.timed import Timed
+from ..._classes.definition.interface import Interface
+from ..._classes.host.findings import Check, Finding
+from ..._classes.timed import Timed
 from .silencing import are_lines_silenced
 
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 
 import msgspec
 
-from ..._replicated.versions.schema import Change, keeps_fields, schema_changes
+from ..._classes.versions.differences import Change, keeps_fields, schema_changes
 from .hashing.code_hashes import DEFAULT_PREFIX, UPGRADE, shown_name
 from .policy import Action, Occasion, Pair
 

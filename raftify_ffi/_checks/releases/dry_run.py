@@ -5,8 +5,8 @@ from contextlib import aclosing
 
 from ..._apply.faults import is_node_fault
 from ..._bridge.recording import Recording
-from ..._replicated.machine.machine import Machine
-from ..._replicated.snapshot.framing import Pacer
+from ..._classes.snapshot.framing import Pacer
+from ..._machine.base import Machine
 from .hash_comparison import CannotCheck, HashComparison, ReplayDifference
 from .log_replay import LogReplay, UnsupportedEntry
 from .state_hashes import HashedSlice

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import NamedTuple
 
-from ..._replicated.digest.passes import ClassDigests
-from ..._replicated.machine.machine import Machine
-from ..._replicated.snapshot.framing import Pacer
+from ..._classes.snapshot.framing import Pacer
+from ..._machine.base import Machine
+from ..._machine.digest.passes import ClassDigests
 from .state_hashes import HashedSlice
 
 

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 
 from ..._apply.offline import apply_command, restore_snapshot
 from ..._bridge.recording import Activation, Recording
+from ..._classes.host.machine_host import LoggedActivation, MachineHost
+from ..._classes.host.mistake_checks import MistakeChecks
+from ..._machine.base import Machine
 from ..._model.store import Applied, placed
 from ..._model.store_interface import Store
-from ..._replicated.machine.host import LoggedActivation, MachineHost
-from ..._replicated.machine.machine import Machine
-from ..._replicated.machine.mistake_checks import MistakeChecks
 
 _Entry = Activation | tuple[bytes, Applied]
 

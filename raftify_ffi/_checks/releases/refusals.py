@@ -2,12 +2,12 @@
 
 from typing import Any
 
+from ..._classes.definition.class_rules import ReplayedCode, replayed_code
+from ..._classes.definition.datastore_hints import Benefit, with_hint
+from ..._classes.definition.interface import Interface
+from ..._classes.versions.differences import Change, listed
 from ..._errors import WrongDirectory
 from ..._model.config import DOWNTIME_PREFIX
-from ..._replicated.definition.class_rules import ReplayedCode, replayed_code
-from ..._replicated.definition.datastore_hints import Benefit, with_hint
-from ..._replicated.definition.interface import Interface
-from ..._replicated.versions.schema import Change, listed
 from .comparison import Comparison
 from .hashing.code_hashes import DEFAULT_PREFIX
 from .policy import Action, Occasion, Pair, Verdict, listed_commands

@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import asdict, replace
 
-from ..._replicated.definition.interface import Interface
-from ..._replicated.versions.schema import Schema, schema_of
+from ..._classes.definition.interface import Interface
+from ..._classes.versions.differences import Schema, schema_of
 from .hashing.code_hashes import Fingerprint, short_hash, shown_name
 from .source_digests import SourceDigests
 from .switches import Switch

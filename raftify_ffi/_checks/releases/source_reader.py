@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from ..._replicated.definition.interface import Interface
+from ..._classes.definition.interface import Interface
 from ..._util.imported_files import checksum_of, globals_of, may_be_replaced, packages_of, read_file
 from ..._util.module_origins import is_application
 from ..._util.package_files import IS_FROZEN

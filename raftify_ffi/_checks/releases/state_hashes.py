@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from ..._apply.digest_slice import FINER_PREFIX
+from ..._machine.base import Machine
 from ..._model.digests import StateDigest
-from ..._replicated.machine.machine import Machine
 from .hashing.code_hashes import Fingerprint
 from .release import Release
 from .source_digests import SourceDigests

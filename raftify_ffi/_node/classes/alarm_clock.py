@@ -1,4 +1,4 @@
-"""The leader's time reports, which advance the clock of each part that sets alarms (`_replicated/timed.py`)."""
+"""The leader's time reports, which advance the clock of each part that sets alarms (`_classes/timed.py`)."""
 
 import asyncio
 import time
@@ -8,15 +8,15 @@ from typing import Any, Final
 
 from ..._calls.caller import Caller
 from ..._calls.calls import Path, beginning_of
+from ..._classes.definition.methods import Command
+from ..._classes.definition.replicated import signature_of
+from ..._classes.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from ..._errors import OTHER_RELEASE, ApplyError, LeadershipLost, RaftError, Refused
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
+from ..._formats import EARLY_TIME_REPORT_FORMAT, prefix_for
+from ..._machine.base import Machine
 from ..._model.task_reports import TaskReports
-from ..._replicated.definition.methods import Command
-from ..._replicated.definition.replicated import signature_of
-from ..._replicated.formats import EARLY_TIME_REPORT_FORMAT, prefix_for
-from ..._replicated.machine.machine import Machine
-from ..._replicated.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
 from ..leadership import CANNOT_LEAD, Member
 from .unreported_time import PartPath, Report, UnreportedTime, has_fresh_alarms, time_left
 

@@ -33,14 +33,14 @@ from ..._checks.releases.reports import (
 )
 from ..._checks.releases.source_reader import source_digests_of
 from ..._checks.releases.switches import Switch, applied_by_others, switched_until
+from ..._classes.definition.datastore_hints import Benefit, with_hint
+from ..._classes.definition.interface import Interface
+from ..._classes.host.code_checks import CodeChecks
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node_status import NativeStatus
+from ..._machine.base import Machine
 from ..._model.config import Config, DefaultPolicy
-from ..._replicated.definition.datastore_hints import Benefit, with_hint
-from ..._replicated.definition.interface import Interface
-from ..._replicated.machine.code_checks import CodeChecks
-from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .development_advice import with_development_advice

@@ -17,20 +17,20 @@ from ..._calls.activation import check_activation
 from ..._calls.call_marks import LATEST
 from ..._calls.calls import Path, check_method, check_migrated_arguments, with_active_version
 from ..._calls.routes import Route, suffix_of
+from ..._classes.definition.description import query_at
+from ..._classes.definition.interface import Interface
+from ..._classes.definition.methods import Command, Method, Query
+from ..._classes.definition.part_paths import PartMethod
+from ..._classes.definition.signature import Signature
+from ..._classes.versions.history import refused
+from ..._classes.versions.results import check_older_caller, result_reader
 from ..._errors import Closed, FormatTooNew, InvalidArgument, NotLeader, RaftError, RaftTimeout, Refused, plain_copy
 from ..._ffi.node import NativeNode
 from ..._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
+from ..._machine.base import Machine
+from ..._machine.queries import answer_local_query
 from ..._model.config import Config
 from ..._model.reentrancy import inside_store, refuse_inside_store
-from ..._replicated.definition.description import query_at
-from ..._replicated.definition.interface import Interface
-from ..._replicated.definition.methods import Command, Method, Query
-from ..._replicated.definition.part_paths import PartMethod
-from ..._replicated.definition.signature import Signature
-from ..._replicated.machine.machine import Machine
-from ..._replicated.machine.queries import answer_local_query
-from ..._replicated.versions.history import refused
-from ..._replicated.versions.results import check_older_caller, result_reader
 from ..node_caller import NodeCaller
 from ..read import Read
 from ..running import RunningNode

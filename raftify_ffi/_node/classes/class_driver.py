@@ -1,10 +1,10 @@
 """What a node uses for a `Replicated` class."""
 
+from ..._classes.definition.replicated import Replicated
 from ..._errors import InvalidConfig
+from ..._machine.base import Machine
 from ..._model.config import Config
-from ..._replicated.definition.replicated import Replicated
-from ..._replicated.machine.machine import Machine
-from ..._replicated.machines import new_machine
+from ..._new_machine import new_machine
 from ..driver import StoreDriver
 from ..services import NodeAccess
 from .class_caller import ClassCaller

@@ -5,15 +5,15 @@ from typing import Final
 
 from ..._apply.faults import LocalFault
 from ..._checks.mistakes.finder import MistakeFinder
+from ..._classes.host.findings import Finding
+from ..._classes.host.machine_host import LoggedActivation, MachineHost
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
-from ..._replicated.machine.findings import Finding
-from ..._replicated.machine.host import LoggedActivation, MachineHost
-from ..._replicated.machine.machine import Machine
+from ..._machine.base import Machine
 from ..running import RunningNode
 from ..store_reports import StoreReports
-lazy from ..._replicated.admin.reads import answer_admin_query
+lazy from ..._machine.admin_reads import answer_admin_query
 lazy from .release_checks import ReleaseChecks
 
 _STATUS_POLL_INTERVAL_S: Final = 0.01

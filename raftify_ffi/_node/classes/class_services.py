@@ -5,13 +5,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ..._apply.applier import Applier
+from ..._classes.definition.class_rules import replayed_code
+from ..._classes.versions.syntax_trees import release_sources
+from ..._context.moment import RUNNING
 from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
 from ..._ffi.node import NativeNode
 from ..._ffi.node_status import NativeStatus
-from ..._replicated.context import RUNNING
-from ..._replicated.definition.class_rules import replayed_code
-from ..._replicated.machine.machine import Machine
-from ..._replicated.versions.sources import release_sources
+from ..._machine.base import Machine
 from ..final_snapshot import take_final_snapshot
 from ..leadership import Member
 from ..node_caller import NodeCaller

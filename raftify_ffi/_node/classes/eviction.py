@@ -7,8 +7,8 @@ from ..._calls.caller import Caller
 from ..._errors import LeadershipLost, RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
+from ..._machine.base import Machine
 from ..._model.task_reports import TaskReports
-from ..._replicated.machine.machine import Machine
 from ..leadership import CANNOT_LEAD, Member
 from .alarm_clock import internal_call
 

@@ -11,8 +11,8 @@ from ..._errors import (
 )
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
+from ..._machine.base import Machine
 from ..._model.task_reports import TaskReports
-from ..._replicated.machine.machine import Machine
 from ..._util.cancel_scope import cancel_all
 from ..leadership import CANNOT_LEAD, Member
 from ..node_caller import NodeCaller

@@ -4,9 +4,9 @@ import asyncio
 from functools import partial
 from pathlib import Path
 
+from ..._machine.base import Machine
 from ..._model.events import Event, EventStream, LeaderChanged, MemberReachable, MembersChanged
 from ..._model.status import Status
-from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .unreported_time import FILE_NAME, UnreportedTime, load_measurements, save_measurements

@@ -9,7 +9,7 @@ from typing import Final
 from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
-from ..._replicated.machine.machine import Machine
+from ..._machine.base import Machine
 from ..._util.cancel_scope import cancel_all
 from ..leadership import LibraryMember, Member
 from ..node_caller import NodeCaller

@@ -7,8 +7,8 @@ from typing import Final
 from ..._checks.mistakes.replay import differing_replay
 from ..._checks.releases.hash_comparison import HashComparison
 from ..._checks.releases.state_hashes import HashedSlice
-from ..._replicated.machine.findings import Findings
-from ..._replicated.machine.machine import Machine
+from ..._classes.host.findings import Findings
+from ..._machine.base import Machine
 
 #: Hashing may take this share of the time since the start, or the minimum. The rest of a large state is not compared.
 _TIME_SHARE: Final = 0.1

@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from ..._classes.host.findings import Findings
 from ..._errors import WrongDirectory
+from ..._machine.base import Machine
 from ..._model.config import Config
-from ..._replicated.machine.findings import Findings
-from ..._replicated.machine.machine import Machine
 from ..._util.threads import in_thread
 from ..running import RunningNode
 from .changed_code import POLL_INTERVAL_S, CodeWatch, open_code_watch

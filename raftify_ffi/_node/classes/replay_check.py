@@ -22,13 +22,13 @@ from ..._checks.releases.hash_comparison import CannotCheck, HashComparison, Rep
 from ..._checks.releases.policy import Action, Likeness, Occasion, Pair
 from ..._checks.releases.replay_reports import difference_text, unchecked_text
 from ..._checks.releases.state_hashes import STATE_HASHES_FILE, HashedSlice, ReleaseIds, StateHashes
+from ..._classes.host.checkpoints import ReplayChecks
+from ..._classes.host.findings import Findings
 from ..._errors import RaftError, StorageError, WrongDirectory
 from ..._ffi.offline import inspect
+from ..._machine.base import Machine
 from ..._model.digests import StateDigest
 from ..._model.reentrancy import enter_store
-from ..._replicated.machine.checkpoints import ReplayChecks
-from ..._replicated.machine.findings import Findings
-from ..._replicated.machine.machine import Machine
 from ..._util.allocator import release_free_memory
 from ..._util.cancel_scope import cancel_all
 from ..._util.threads import in_thread

@@ -4,10 +4,10 @@ import asyncio
 import time
 from typing import Final
 
+from ..._classes.size.estimate import TIME_SHARE
 from ..._ffi.logs import NodeLog
+from ..._machine.base import Machine
 from ..._model.quota import WARNING_FRACTION, quota_warning
-from ..._replicated.machine.machine import Machine
-from ..._replicated.size.estimate import TIME_SHARE
 from ..running import RunningNode
 
 #: How long the walk runs at a time when it has priority, and the pause between two such slices.

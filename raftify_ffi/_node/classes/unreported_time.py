@@ -15,8 +15,8 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from ..._replicated.machine.machine import Machine
-from ..._replicated.timed import Timed, timed_at
+from ..._classes.timed import Timed, timed_at
+from ..._machine.base import Machine
 
 FILE_NAME: Final = "alarms.json"
 

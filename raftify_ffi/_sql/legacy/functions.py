@@ -16,8 +16,8 @@ from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache, partial
 from typing import Any, Final
 
+from ..._context.random import EntryRandom
 from ..._model.store import Applied
-from ..._replicated.random import EntryRandom
 from .regexp import regexp
 
 #: The date functions, with the positions of their time arguments. An omitted time defaults to now.

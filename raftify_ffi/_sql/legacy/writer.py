@@ -22,8 +22,8 @@ from typing import Any, Final, NamedTuple
 
 from ..._apply.faults import LocalFault, is_node_fault
 from ..._errors import Refused, WrongDirectory
+from ..._formats import PREPARED_SQL_FORMAT
 from ..._model.store import Applied
-from ..._replicated.formats import PREPARED_SQL_FORMAT
 from ..errors import NOT_PREPARED
 from ..format import NO_RESULTS, Entry, read_entry
 from ..node.limits import MAX_VALUE_BYTES, Watchdog

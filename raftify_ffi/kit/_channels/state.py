@@ -19,9 +19,9 @@ from ... import Refused, Replicated, command, query
 from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import Account
 from ..._capacity.plan import retained_for_quota
-from ..._replicated.definition.costs import costs, reserve_result
-from ..._replicated.definition.format_markers import Derived, internal_in
-from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
+from ..._classes.definition.costs import costs, reserve_result
+from ..._classes.definition.format_markers import Derived, internal_in
+from ..._formats import BOOKKEEPING_EVICTION_FORMAT
 from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex

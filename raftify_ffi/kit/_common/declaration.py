@@ -3,10 +3,10 @@
 from typing import Any, Final
 
 from ..._capacity.ledger import Account
-from ..._replicated.definition.methods import Command
-from ..._replicated.definition.replicated import Replicated, declared_fields_only
-from ..._replicated.formats import BOOKKEEPING_EVICTION_FORMAT
-from ..._replicated.timed import Timed
+from ..._classes.definition.methods import Command
+from ..._classes.definition.replicated import Replicated, declared_fields_only
+from ..._classes.timed import Timed
+from ..._formats import BOOKKEEPING_EVICTION_FORMAT
 
 #: By what factor a command can exceed the engine's estimate of its growth. An item of a few bytes can store several copies
 #: of a name, which has up to 4 KiB.

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
 
-from ..._replicated.table.ordered import GroupedTable
-from ..._replicated.table.table_dict import read_only_dict
+from ..._tables.ordered import GroupedTable
+from ..._tables.table_dict import read_only_dict
 
 
 class GroupedRows:

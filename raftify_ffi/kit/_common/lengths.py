@@ -4,7 +4,7 @@ that the state does not have yet."""
 from typing import Final
 
 from ... import Refused, Replicated
-from ..._replicated.formats import LENGTH_LIMIT_FORMAT
+from ..._formats import LENGTH_LIMIT_FORMAT
 
 MAX_NAME_CHARS: Final = 1024
 MAX_KEY_CHARS: Final = 16_384

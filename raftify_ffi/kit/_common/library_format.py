@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ..._calls.caller import Caller
+from ..._classes.definition.methods import Command, Method
 from ..._errors import ConnectionFailed, RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
-from ..._replicated.definition.methods import Command, Method
 from ..._util.backoff import Backoff
 
 OLDER_RELEASE: Final = "raftify.older_release"

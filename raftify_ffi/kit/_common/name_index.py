@@ -4,9 +4,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from ..._capacity.ledger import Account
-from ..._replicated.codec.table_types import TableBacked
-from ..._replicated.table.byte_table import ByteTable
-from ..._replicated.table.keys import decode_text, encode_text
+from ..._tables.byte_table import ByteTable
+from ..._tables.keys import decode_text, encode_text
+from ..._values.types.table_types import TableBacked
 
 _NAMES_PER_STEP: Final = 256
 

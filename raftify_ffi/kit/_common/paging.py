@@ -7,8 +7,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from ..._classes.definition.costs import reserve_result
 from ..._errors import InvalidArgument
-from ..._replicated.definition.costs import reserve_result
 from .values import count_of
 
 MAX_PAGE_ITEMS: Final = 100_000

@@ -10,12 +10,12 @@ from typing import Any
 from ..._calls.caller import Caller
 from ..._calls.calls import Path
 from ..._calls.query_calls import OfPart
+from ..._classes.definition.methods import Method, Query
 from ..._client.remote_caller import RemoteCaller
 from ..._client.repeat import Repeater
 from ..._errors import InvalidArgument, Refused
 from ..._ffi.timeouts import DEFAULT, Timeout, remaining
 from ..._model.watch import Question, Watch
-from ..._replicated.definition.methods import Method, Query
 from .breaker import CircuitBreaker
 from .heartbeats import send_heartbeat
 from .library_format import missing_format, wait_for_format

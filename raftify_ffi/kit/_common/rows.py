@@ -5,7 +5,7 @@ from typing import Annotated, ClassVar
 
 from ... import Replicated
 from ..._capacity.ledger import Sizes
-from ..._replicated.definition.format_markers import Derived
+from ..._classes.definition.format_markers import Derived
 
 
 class Rows[N, K, V](Replicated):

@@ -4,7 +4,7 @@ import sys
 from typing import Final
 
 from ... import Replicated
-from ..._replicated.formats import BOUNDED_STEP_FORMAT
+from ..._formats import BOUNDED_STEP_FORMAT
 
 #: A step that deletes keys ends with the one at which they reach this length.
 _MAX_STEP_CHARS: Final = 1 << 19

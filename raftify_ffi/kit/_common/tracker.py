@@ -1,4 +1,4 @@
-"""`StateTracker`: the queries of a reader that builds on its earlier results (`_replicated/definition/state_id.py`).
+"""`StateTracker`: the queries of a reader that builds on its earlier results (`_classes/definition/state_id.py`).
 
 A plain watch needs none, because each of its results is complete.
 """
@@ -6,11 +6,11 @@ A plain watch needs none, because each of its results is complete.
 from copy import copy
 from typing import Any
 
+from ..._classes.definition.methods import Query
+from ..._classes.definition.state_id import StateId, split_result, wrap_query
 from ..._errors import Refused
 from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.watch import Question, Watch
-from ..._replicated.definition.methods import Query
-from ..._replicated.definition.state_id import StateId, split_result, wrap_query
 from .part import PartProxy
 
 

@@ -15,7 +15,7 @@ import msgspec
 import msgspec.inspect
 
 from ..._errors import InvalidArgument, Refused
-from ..._replicated.codec.compare import field_names, identical, loss
+from ..._values.codec.compare import field_names, identical, loss
 from .errors import WrongType
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written

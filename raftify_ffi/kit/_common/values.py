@@ -15,7 +15,7 @@ from msgspec import Meta, msgpack
 from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
-from ..._replicated.codec.validation import contents
+from ..._values.codec.validation import contents
 
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9

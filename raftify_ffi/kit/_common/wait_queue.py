@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from ..._model.watch import Watch
-lazy from ..._replicated.context import Moment
+lazy from ..._context.moment import Moment
 
 #: Within this many positions of the head, a waiter watches for its own turn.
 _NEAR_HEAD_POSITIONS: Final = 64

@@ -13,13 +13,13 @@ from typing import Annotated, Any, Final
 
 from ... import Refused, Replicated
 from ..._capacity.ledger import Account
-from ..._replicated.codec.table_types import TableBacked
-from ..._replicated.definition.format_markers import Derived
-from ..._replicated.table.byte_table import ByteTable
-from ..._replicated.table.field import PIECE_ENTRIES
-from ..._replicated.table.keys import decode_text, encode_text
-from ..._replicated.table.typed import Table
-from ..._replicated.timed import Alarms
+from ..._classes.definition.format_markers import Derived
+from ..._classes.timed import Alarms
+from ..._tables.byte_table import ByteTable
+from ..._tables.field import PIECE_ENTRIES
+from ..._tables.keys import decode_text, encode_text
+from ..._tables.typed import Table
+from ..._values.types.table_types import TableBacked
 from .._common.declaration import is_within_exemption
 from .._common.steps import max_step_chars
 from .items import Item, Items

@@ -8,9 +8,9 @@ from typing import Any, Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from ..._calls.batcher import RETRY_ALONE, ByName
+from ..._classes.definition.arguments import MAX_COMMAND_ITEMS
 from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import Timeout, remaining
-from ..._replicated.definition.arguments import MAX_COMMAND_ITEMS
 from ..._util.backoff import FULL_JITTER, jittered
 from .._common.errors import WrongType
 from .._common.part import PartProxy

@@ -7,9 +7,9 @@ value. The index of TTLs repeats the key and the dict's name.
 from typing import Final
 
 from ..._capacity.ledger import text_size
-from ..._replicated.table.byte_table import entry_size
-from ..._replicated.table.keys import encode_text
-from ..._replicated.table.ordered import group_overhead
+from ..._tables.byte_table import entry_size
+from ..._tables.keys import encode_text
+from ..._tables.ordered import group_overhead
 from .items import fresh_ttl_size
 
 #: The version and the deadline before a value.

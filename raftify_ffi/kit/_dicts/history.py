@@ -9,9 +9,9 @@ from bisect import bisect_right
 from typing import Final, NamedTuple, Protocol
 
 from ..._capacity.ledger import text_size
-from ..._replicated.context import Moment
-from ..._replicated.definition.costs import reserve_result
-from ..._replicated.formats import CHECKPOINT_FORMAT, HISTORY_TEXT_FORMAT
+from ..._classes.definition.costs import reserve_result
+from ..._context.moment import Moment
+from ..._formats import CHECKPOINT_FORMAT, HISTORY_TEXT_FORMAT
 from .items import Items
 
 #: The maximum number of retained changes, and the maximum total size of their keys and values.

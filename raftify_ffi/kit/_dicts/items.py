@@ -3,7 +3,7 @@
 A key is one entry of a table. The value of that entry is a record: a header with the key's version and any deadline,
 followed by the data. An index orders the deadlines.
 
-A TTL works like an alarm (`_replicated/timed.py`). It is fresh until the leader's next time report, which turns it into
+A TTL works like an alarm (`_classes/timed.py`). It is fresh until the leader's next time report, which turns it into
 a deadline. A key whose deadline has passed reads as absent, even if earlier keys must be deleted before it. TTLs that
 were set in library format 1 are alarms, and are not stored here.
 """
@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 from ... import Refused, Replicated
 from ..._capacity.ledger import Sizes
-from ..._replicated.definition.costs import reserve_result
-from ..._replicated.definition.format_markers import Added, Derived, Removed
-from ..._replicated.restored import is_lost, lost_in
-from ..._replicated.table.byte_table import ByteTable, entry_size
-from ..._replicated.table.field import PIECE_ENTRIES, Step, pieces
-from ..._replicated.table.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
-from ..._replicated.table.ordered import GroupedTable, StoredGroups
-from ..._replicated.table.table_dict import read_only_dict
+from ..._classes.definition.costs import reserve_result
+from ..._classes.definition.format_markers import Added, Derived, Removed
+from ..._context.restored_fields import is_lost, lost_in
+from ..._tables.byte_table import ByteTable, entry_size
+from ..._tables.field import PIECE_ENTRIES, Step, pieces
+from ..._tables.keys import decode_float, decode_text, encode_float, encode_item, encode_text, split_item
+from ..._tables.ordered import GroupedTable, StoredGroups
+from ..._tables.table_dict import read_only_dict
 from .._common.declaration import is_within_exemption
 from .._common.grouped_rows import GroupedRows
 from .._common.rows import pair

@@ -23,16 +23,12 @@ from ... import Refused, Timed, command, query
 from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import retained_for_quota
-from ..._legacy.format_1_messages import message_in
-from ..._replicated.context import RUNNING, Moment
-from ..._replicated.definition.costs import collect_result, costs, reserve_result
-from ..._replicated.definition.format_markers import Added, Derived, added_in, internal_in
-from ..._replicated.definition.signature import wrong_call
-from ..._replicated.formats import (
-    CHANGE_VERSION_FORMAT,
-    INLINE_TTL_FORMAT,
-    PARTIAL_WRITE_FORMAT,
-)
+from ..._classes.definition.costs import collect_result, costs, reserve_result
+from ..._classes.definition.format_markers import Added, Derived, added_in, internal_in
+from ..._classes.definition.signature import wrong_call
+from ..._context.moment import RUNNING, Moment
+from ..._formats import CHANGE_VERSION_FORMAT, INLINE_TTL_FORMAT, PARTIAL_WRITE_FORMAT
+from ..._old_data.format_1_messages import message_in
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

@@ -18,9 +18,9 @@ from msgspec import Meta
 
 from ... import Refused, Timed, command, query
 from ..._capacity.ledger import Sizes, text_size
-from ..._legacy.format_1_messages import message_in
-from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
-from ..._replicated.definition.format_markers import Added, Derived, added_in
+from ..._classes.definition.costs import collect_result, costs, heartbeat, reserve_result
+from ..._classes.definition.format_markers import Added, Derived, added_in
+from ..._old_data.format_1_messages import message_in
 from .._common.declaration import kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.name_index import NameIndex

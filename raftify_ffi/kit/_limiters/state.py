@@ -21,17 +21,13 @@ from msgspec import Meta
 from ... import Refused, Replicated, command, query
 from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
 from ..._capacity.plan import retained_for_quota
-from ..._legacy.format_1_messages import message_in
-from ..._replicated.definition.costs import costs
-from ..._replicated.definition.format_markers import Added, Removed, added_in, internal_in
-from ..._replicated.formats import (
-    BOOKKEEPING_EVICTION_FORMAT,
-    GRADUAL_PRUNING_FORMAT,
-    RATE_CHANGE_FORMAT,
-)
-from ..._replicated.table.field import pieces
-from ..._replicated.table.ordered import OrderedTable
-from ..._replicated.table.table_dict import DictField
+from ..._classes.definition.costs import costs
+from ..._classes.definition.format_markers import Added, Removed, added_in, internal_in
+from ..._formats import BOOKKEEPING_EVICTION_FORMAT, GRADUAL_PRUNING_FORMAT, RATE_CHANGE_FORMAT
+from ..._old_data.format_1_messages import message_in
+from ..._tables.field import pieces
+from ..._tables.ordered import OrderedTable
+from ..._tables.table_dict import DictField
 from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length
 from .._common.paging import PageSize, page_of

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-from ..._replicated.table.field import Step
-from ..._replicated.table.keys import decode_text, encode_text
-from ..._replicated.table.ordered import POSITION_BYTES, OrderedTable, in_order
+from ..._tables.field import Step
+from ..._tables.keys import decode_text, encode_text
+from ..._tables.ordered import POSITION_BYTES, OrderedTable, in_order
 
 #: A rate and a burst.
 Setting = tuple[float, int]

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Annotated, Final, NamedTuple
 
 from ..._capacity.ledger import Sizes
-from ..._replicated.definition.format_markers import Derived
+from ..._classes.definition.format_markers import Derived
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: What a deadline is for.

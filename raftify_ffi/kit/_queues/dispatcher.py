@@ -10,9 +10,9 @@ skips it: it is leased directly, and reaches the worker through its watch.
 from typing import Annotated, ClassVar, Final
 
 from ... import query
-from ..._replicated.definition.costs import reserve_result
-from ..._replicated.definition.format_markers import Added
-from ..._replicated.formats import JOB_TABLE_FORMAT
+from ..._classes.definition.costs import reserve_result
+from ..._classes.definition.format_markers import Added
+from ..._formats import JOB_TABLE_FORMAT
 from .._common.wait_queue import head_moved, head_of
 from .deadlines import DUE, Deadline
 from .job_store import JOBS_PER_ALARM, JobStore, job_alarm

@@ -12,8 +12,8 @@ from operator import attrgetter
 from typing import Annotated, ClassVar, Final
 
 from ..._capacity.ledger import text_size
-from ..._replicated.definition.format_markers import Added
-from ..._replicated.formats import JOB_TABLE_FORMAT
+from ..._classes.definition.format_markers import Added
+from ..._formats import JOB_TABLE_FORMAT
 from .._common.rows import CountedRows, pair
 from .deadlines import DUE, EXPIRES, Deadline, Deadlines, has_passed
 from .job_table import DEAD, DELAYED, RETURNED_ORDER, TAKEN, WAITING, JobTable, Record

@@ -8,7 +8,7 @@ from msgspec import Struct, msgpack, structs
 
 from ... import Replicated
 from ..._capacity.ledger import Sizes, text_size
-from ..._replicated.definition.format_markers import Derived
+from ..._classes.definition.format_markers import Derived
 from .pages import ENTRIES_PER_STEP, ENTRY_OVERHEAD_BYTES, Pages
 
 #: The states of a job. A taken job has a worker, which may not have fetched it yet.

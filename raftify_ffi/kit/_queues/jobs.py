@@ -8,11 +8,11 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Final
 
+from ..._classes.definition.methods import Method
 from ..._errors import InvalidArgument, QuotaExceeded, RaftError
 from ..._ffi.durations import Duration
 from ..._ffi.timeouts import Timeout, remaining
 from ..._model.background import CLOSED, spawn
-from ..._replicated.definition.methods import Method
 from ..._util.cancel_scope import CancelScope
 from .._common.errors import LeaseLost
 from .._common.releases import RELEASE_WAIT_S

@@ -3,7 +3,7 @@
 from collections.abc import Sized
 from typing import Any
 
-from ..._replicated.definition.methods import Query
+from ..._classes.definition.methods import Query
 from .._common.namespace import Namespace
 from .._common.paging import wanted
 from .._common.part import PartProxy

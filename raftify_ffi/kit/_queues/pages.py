@@ -7,7 +7,7 @@ from typing import ClassVar, Final
 from msgspec import Struct, msgpack
 
 from ... import Replicated
-from ..._replicated.table.byte_table import bound_between
+from ..._tables.byte_table import bound_between
 
 #: A page that exceeds either limit is split, unless it has only one entry.
 _MAX_PAGE_ENTRIES: Final = 64

@@ -10,7 +10,7 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-from ..._replicated.formats import LONG_CRON_SEARCH_FORMAT
+from ..._formats import LONG_CRON_SEARCH_FORMAT
 
 #: How many days `next_time` searches. 29 February on a given weekday can be 40 years away.
 SEARCH_DAYS: Final = 15_000

@@ -15,10 +15,9 @@ from msgspec import Meta
 from ... import Refused, command, query
 from ..._capacity.ledger import text_size
 from ..._capacity.plan import result_for_quota
-from ..._legacy.format_1_messages import message_in
-from ..._replicated.definition.costs import collect_result, costs, heartbeat, reserve_result
-from ..._replicated.definition.format_markers import Added, added_in, internal_in
-from ..._replicated.formats import (
+from ..._classes.definition.costs import collect_result, costs, heartbeat, reserve_result
+from ..._classes.definition.format_markers import Added, added_in, internal_in
+from ..._formats import (
     BUSY_WORKER_COUNT_FORMAT,
     JOB_TTL_FORMAT,
     QUEUE_GROUP_FORMAT,
@@ -26,6 +25,7 @@ from ..._replicated.formats import (
     TIMER_QUEUE_FORMAT,
     TIMER_THROTTLE_FORMAT,
 )
+from ..._old_data.format_1_messages import message_in
 from .._common.declaration import BURST_FACTOR, has_spare_memory, is_within_exemption, kit_part
 from .._common.lengths import MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair

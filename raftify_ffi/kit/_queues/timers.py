@@ -16,16 +16,16 @@ from ... import Refused, Timed, command, query
 from ..._capacity.eviction import SWEEP_STEP_NAMES, Sweep
 from ..._capacity.ledger import Sizes, text_size
 from ..._capacity.plan import retained_for_quota
-from ..._legacy.format_1_messages import message_in
-from ..._replicated.context import RUNNING
-from ..._replicated.definition.costs import collect_result, costs, reserve_result
-from ..._replicated.definition.format_markers import Added, Derived, added_in, internal_in
-from ..._replicated.formats import (
+from ..._classes.definition.costs import collect_result, costs, reserve_result
+from ..._classes.definition.format_markers import Added, Derived, added_in, internal_in
+from ..._context.moment import RUNNING
+from ..._formats import (
     BOOKKEEPING_EVICTION_FORMAT,
     MIN_TIMER_INTERVAL_FORMAT,
     TIMER_CLEANUP_FORMAT,
     TIMER_REPLACEMENT_FORMAT,
 )
+from ..._old_data.format_1_messages import message_in
 from .._common.declaration import has_spare_memory, is_evictable
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftify_ffi._replicated.machine import machine
+from raftify_ffi._machine import base as machine
 from support.compat import directories
 from support.compat.format_8_classes import ARCHIVE, PEERS, PORTS
 from support.compat.released import load, restore

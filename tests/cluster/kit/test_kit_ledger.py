@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.size import estimate
+from raftify_ffi._classes.size import estimate
+from raftify_ffi._formats import NEWEST_FORMAT
 from support.kit.ledger import Application
 from support.kit.random_commands import PREFIXES, OrdinaryUse
 from support.replicated.replica import Replica

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftify_ffi import Refused, Replicated, kit
-from raftify_ffi._replicated.machine import machine
+from raftify_ffi._machine import base as machine
 from support.polling import TIMEOUT, until
 
 

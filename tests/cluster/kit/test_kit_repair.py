@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import RaftServiceClient, kit
-from raftify_ffi._replicated.definition.state_id import split_result, wrap_query
+from raftify_ffi._classes.definition.state_id import split_result, wrap_query
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 

@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from raftify_ffi import Config, InvalidConfig, Raft, Replicated, Since, command
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._node.store_host import StoreHost
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT, until
 

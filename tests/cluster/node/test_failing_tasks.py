@@ -22,7 +22,7 @@ from raftify_ffi import (
     command,
     kit,
 )
-from raftify_ffi._replicated.size import estimate
+from raftify_ffi._classes.size import estimate
 from raftify_ffi.cli._exit import ExitCode
 from raftify_ffi.kit._dicts.caches import Caches
 from support.harness import LoopCluster, free_addrs, quick_config

@@ -15,7 +15,7 @@ import pytest
 
 from raftify_ffi import Closed, DirectoryInUse, Raft, RaftError, WrongDirectory
 from raftify_ffi._checks.releases.state_hashes import StateHashes
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.harness import QUICK_ELECTIONS, LoopCluster, free_addrs, quick_config
 from support.plugins.full_disks import Filler
 from support.polling import until

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from raftify_ffi import ApplyError, InvalidConfig, Raft, Replicated, command
-from raftify_ffi._replicated.machine import machine
+from raftify_ffi._machine import base as machine
 from support.harness import one_node
 from support.polling import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from raftify_ffi import Refused
-from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
+from raftify_ffi._datastore.state.log_entries import ENTRY_PREFIX
 from support.harness import LoopCluster, free_addrs, one_node
 from support.polling import TIMEOUT, until
 from support.replicated.datastore_sources import load

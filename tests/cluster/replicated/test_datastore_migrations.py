@@ -197,7 +197,7 @@ async def test_a_single_node_finishes_its_migration_although_a_default_has_chang
 def test_a_set_in_a_default_does_not_depend_on_the_process():
     fields = "years: int\n    tags: frozenset[str] = frozenset('abcdefgh')"
     source = HEADER + migration(fields=fields) + "    labels: frozenset[str] = frozenset('abcdefgh')\n"
-    source += "from raftify_ffi._replicated.machines import new_machine\n"
+    source += "from raftify_ffi._new_machine import new_machine\n"
     source += "print(new_machine(Club()).facts.supported_versions)"
 
     hashes = {

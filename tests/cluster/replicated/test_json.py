@@ -11,7 +11,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, SnapshotFailed, Table, command, query
-from raftify_ffi._replicated.size.walk import SizeWalk
+from raftify_ffi._classes.size.size_walk import SizeWalk
 from support.harness import one_node
 from support.running.cli_runner import raftify_cli
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftify_ffi import QuotaExceeded, RaftServiceClient, Refused, kit
-from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
+from raftify_ffi._classes.definition.arguments import MAX_COMMAND_ITEMS
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 from support.polling import TIMEOUT

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Closed, Raft, RaftError, RaftTimeout, Replicated, command, on_activation, query
-from raftify_ffi._replicated.machine import slices
+from raftify_ffi._migrations import slices
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
 

@@ -9,9 +9,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raftify_ffi import Closed, Datastore, Raft, RaftTimeout, Replicated, Timed
+from raftify_ffi._formats import NEWEST_FORMAT
+from raftify_ffi._machine import base as machine
 from raftify_ffi._node.classes import maintenance
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine import machine
 from raftify_ffi.kit import SharedState
 from support.harness import free_addrs, one_node, quick_config
 from support.polling import TIMEOUT, until

@@ -11,7 +11,7 @@ import pytest
 
 from raftify_ffi import Applied, ApplyError, Refused, Replicated, command
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.harness import nodes_in_one_loop
 from support.replicated.objects_input import Shelf, call
 

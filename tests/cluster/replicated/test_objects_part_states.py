@@ -15,12 +15,13 @@ from raftify_ffi import (
     Replicated,
     command,
 )
-from raftify_ffi._replicated.codec.validation import contents
-from raftify_ffi._replicated.snapshot import framing, rows
-from raftify_ffi._replicated.snapshot.chunks import BATCH_OBJECTS
-from raftify_ffi._replicated.snapshot.columns import Columns
-from raftify_ffi._replicated.snapshot.parts import PartValues
-from raftify_ffi._replicated.snapshot.read_back import ReadBack
+from raftify_ffi._classes.snapshot import framing
+from raftify_ffi._classes.snapshot.chunks import BATCH_OBJECTS
+from raftify_ffi._classes.snapshot.columns import Columns
+from raftify_ffi._classes.snapshot.parts import PartValues
+from raftify_ffi._classes.snapshot.read_back import ReadBack
+from raftify_ffi._deterministic.snapshots import serialized_state as rows
+from raftify_ffi._values.codec.validation import contents
 from raftify_ffi.testing._states import state_of_object
 from support.faults.rolling_deploys import switched
 from support.harness import free_addrs, one_node, quick_config

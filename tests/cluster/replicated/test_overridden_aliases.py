@@ -8,8 +8,8 @@ from annotated_types import MaxLen
 from pydantic import Field, create_model
 
 from raftify_ffi import Raft, Replicated, WrongDirectory, command
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.harness import free_addrs, quick_config
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica, holder_of

@@ -27,10 +27,10 @@ from raftify_ffi import (
     WrongDirectory,
 )
 from raftify_ffi._bridge.recording import recorded
+from raftify_ffi._migrations import next_state
 from raftify_ffi._node.classes.changed_code import CodeWatch
 from raftify_ffi._node.shutdown import Shutdown
 from raftify_ffi._node.store_host import StoreHost
-from raftify_ffi._replicated.machine import next_state
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
 from support.harness import QUICK_ELECTIONS, free_addrs, peer_list, quick_config
@@ -307,7 +307,7 @@ async def test_a_version_that_would_go_wrong_is_not_proposed(
 
 
 async def test_an_automatic_migration_waits_for_its_library_format(load: Load, node: Node) -> None:
-    with patch("raftify_ffi._replicated.machine.machine.NEWEST_FORMAT", 2):
+    with patch("raftify_ffi._machine.base.NEWEST_FORMAT", 2):
         await sell(node, load(PROGRAM))
     text = 'class Till(Replicated, version=2, before=Till, activate="auto"):\n    total: float = 0.0\n    tax: int = 3'
     async with node(load(PROGRAM + text), changed_code="refuse") as raft:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftify_ffi._replicated.size import estimate
-from raftify_ffi._replicated.size.estimate import StateSize
+from raftify_ffi._classes.size import estimate
+from raftify_ffi._classes.size.estimate import StateSize
 from support.replicated.state_size import Cache, size_of
 
 

@@ -13,7 +13,7 @@ import pydantic
 import pytest
 
 from raftify_ffi import Datastore, Replicated, Table, Unique, UniqueViolation, command, query
-from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._classes.definition.replicated import interface_of
 from support.harness import one_node
 
 

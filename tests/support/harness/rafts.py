@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from raftify_ffi import Raft
-from raftify_ffi._legacy.messages import Message, MessageType
+from raftify_ffi._raftify_py.messages import Message, MessageType
 from support.polling import TIMEOUT, until
 
 from . import reports

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 
 from raftify_ffi import BlockingClient, RaftError, Role, Status, TlsConfig, connect_blocking
-from raftify_ffi._legacy.messages import Message, MessageType
+from raftify_ffi._raftify_py.messages import Message, MessageType
 from support.polling import TIMEOUT
 
 from .profile import url_of

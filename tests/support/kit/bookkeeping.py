@@ -2,8 +2,8 @@
 
 import random
 
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._node.classes.alarm_clock import internal_call
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from support.kit.random_commands import OrdinaryUse
 from support.replicated.replica import Replica

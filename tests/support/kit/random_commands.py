@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import Any
 
 from raftify_ffi import Refused
+from raftify_ffi._classes.definition.replicated import signature_of
 from raftify_ffi._node.classes.alarm_clock import internal_call
-from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi.kit._queues.messages import New, Taker
 from raftify_ffi.kit._queues.schedule import Times
 from raftify_ffi.kit._queues.zones import Zone

@@ -4,11 +4,11 @@ from typing import Any
 
 from msgspec import msgpack
 
+from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi._errors import Refused, apply_error
-from raftify_ffi._replicated.admin.client import TableAdmin
-from raftify_ffi._replicated.admin.reads import answer_admin_query
-from raftify_ffi._replicated.formats import ADMIN_PREFIX
-from raftify_ffi._replicated.table.keys import encode_int
+from raftify_ffi._formats import ADMIN_PREFIX
+from raftify_ffi._machine.admin_reads import answer_admin_query
+from raftify_ffi._tables.keys import encode_int
 from support.replicated.datastores import Pair
 
 key = encode_int

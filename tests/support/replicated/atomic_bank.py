@@ -3,8 +3,8 @@
 from typing import Any
 
 from raftify_ffi import Timed
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._formats import INTERNAL_PREFIX
 
 from .checked_replica import CheckedReplica
 from .replica import Replica

@@ -1,9 +1,9 @@
 """A `Replica` that looks for mistakes in its class, as a node does."""
 
 from raftify_ffi._checks.mistakes.finder import MistakeFinder
-from raftify_ffi._checks.mistakes.shared_objects import check_shared_objects
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.machines import new_machine
+from raftify_ffi._deterministic.checks.shared_objects import check_shared_objects
+from raftify_ffi._machine.base import Machine
+from raftify_ffi._new_machine import new_machine
 
 from .replica import Replica
 

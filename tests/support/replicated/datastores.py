@@ -4,14 +4,14 @@ from collections.abc import Callable
 from typing import Any
 
 from raftify_ffi import Replicated
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._classes.timed import Timed
 from raftify_ffi._errors import Refused, apply_error
+from raftify_ffi._formats import NEWEST_FORMAT
+from raftify_ffi._machine.base import Machine
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.machine import Machine
-from raftify_ffi._replicated.machines import new_machine
-from raftify_ffi._replicated.timed import Timed
+from raftify_ffi._new_machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
 
 TERM = 1

@@ -5,10 +5,10 @@ from typing import Any
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 
 MIB = 1 << 20
 

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from raftify_ffi import Datastore, Timed, command
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machines import new_machine
+from raftify_ffi._new_machine import new_machine
 from support.replicated.datastores import TERM, Pair
 
 #: The bodies of the next commands. A leader may run any code, so they need not be in the call.

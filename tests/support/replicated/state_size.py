@@ -3,7 +3,7 @@
 from collections import deque
 
 from raftify_ffi import Replicated, command
-from raftify_ffi._replicated.size.walk import SizeWalk
+from raftify_ffi._classes.size.size_walk import SizeWalk
 
 
 class Cache(Replicated):

@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 
 from raftify_ffi import Replicated, Table, command
-from raftify_ffi._replicated.table import byte_table, field, ordered
+from raftify_ffi._tables import byte_table, field, ordered
 
 EXAMPLES = settings(max_examples=25, derandomize=True, database=None, deadline=None)
 TEXT = st.text("\0\1aé\uffff\U0010ffff", max_size=3)

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import connect_blocking, kit
-from raftify_ffi._replicated.formats import NEWEST_FORMAT, SQL_FORMAT
+from raftify_ffi._formats import NEWEST_FORMAT, SQL_FORMAT
 from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, Program, free_addrs, script, serve
 from support.locations import PROGRAMS

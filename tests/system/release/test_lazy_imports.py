@@ -13,7 +13,7 @@ from typing import Annotated
 import pytest
 
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.definition.replicated import interface_of, layout_of, signature_of
+from raftify_ffi._classes.definition.replicated import interface_of, layout_of, signature_of
 from raftify_ffi.cli import _app
 from support.running.processes import run_command
 
@@ -86,7 +86,7 @@ def test_importing_the_clients_loads_no_node_and_inspects_no_class(tmp_path):
     program = "from raftify_ffi import connect_blocking; from raftify_ffi.kit import SharedState, connect_blocking, on"
     modules, methods = loaded_by(program, tmp_path)
     assert (modules & {*NODE_MODULES, *OPTIONAL_MODULES, "click"}, methods) == (set(), set())
-    assert "raftify_ffi._replicated.codec.patterns" not in modules
+    assert "raftify_ffi._values.types.patterns" not in modules
 
 
 BYTE_STORE = """

@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 from raftify_ffi import RaftServiceClient, Refused
-from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._classes.definition.replicated import interface_of
 from support.harness import nodes_in_one_loop
 from support.replicated.objects_format import Count, rows
 from support.replicated.objects_format import accounts as accounts

@@ -24,7 +24,7 @@ from raftify_ffi._apply.query_ticket import NO_DEADLINE
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._apply.thread_limit import ThreadLimit
 from raftify_ffi._bridge.reads import Readers
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._sql.node import queries as sql_queries
 from raftify_ffi._sql.node.thread_turns import ThreadTurns
 from support.harness import one_node

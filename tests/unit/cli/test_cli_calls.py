@@ -15,10 +15,10 @@ import msgspec
 import pytest
 
 from raftify_ffi import Json, RaftTimeout, Replicated, Since, command
-from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.type_text import type_of
-from raftify_ffi._replicated.definition.description import MethodDescription, description_of
-from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._classes.definition.description import MethodDescription, description_of
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._values.types.annotations import analyze_type
+from raftify_ffi._values.types.type_text import type_of
 from raftify_ffi.cli import _calls, _decode, _queues
 from raftify_ffi.cli._exit import CliError, ExitCode, outcome_hint
 from raftify_ffi.testing import RaftClusters

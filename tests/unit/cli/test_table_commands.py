@@ -6,8 +6,8 @@ from decimal import Decimal
 
 import pytest
 
-from raftify_ffi._replicated.admin.client import TableAdmin
-from raftify_ffi._replicated.inspection.stored_field import StoredField
+from raftify_ffi._admin.stored_field import StoredField
+from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import one_node
 from support.replicated.help_desk import Desk, Library, Order, Shelf, User, lines_of, table, users

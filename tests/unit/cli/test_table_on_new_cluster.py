@@ -2,8 +2,8 @@
 
 import threading
 
+from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi._node.classes import maintenance
-from raftify_ffi._replicated.admin.client import TableAdmin
 from support.harness import one_node
 from support.polling import until
 from support.replicated.help_desk import Desk, table

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import raftify_ffi as r
-from raftify_ffi._legacy.eraftpb import encode_message
+from raftify_ffi._raftify_py.eraftpb import encode_message
 from support.harness import free_addrs, one_node
 from support.polling import TIMEOUT
 

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.definition.replicated import layout_of
+from raftify_ffi._classes.definition.replicated import layout_of
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts.items import Item
 from support.replicated.replica import Replica

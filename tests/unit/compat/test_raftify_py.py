@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import compat
-from raftify_ffi._legacy.aliases import OTHER_NAMES
+from raftify_ffi._raftify_py.aliases import OTHER_NAMES
 from support.compat import raftify_py
 from support.locations import ROOT
 

@@ -10,11 +10,11 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed
+from raftify_ffi._classes import timed
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._formats import prefix_for
 from raftify_ffi._node.classes.alarm_clock import _when
-from raftify_ffi._replicated import timed
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import prefix_for
-from raftify_ffi._replicated.table import byte_table, field, ordered
+from raftify_ffi._tables import byte_table, field, ordered
 from raftify_ffi.kit import Dicts, Queues
 from raftify_ffi.kit._common.rows import Rows
 from raftify_ffi.kit._dicts import history as dict_history

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import QuotaExceeded, kit
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history
 from raftify_ffi.testing import RaftClusters

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._queues.messages import New, Taker
 from support.kit.bursts import HOUR, MIB, NAME, Cluster

@@ -7,8 +7,8 @@ import pytest
 
 from raftify_ffi import InvalidArgument, QuotaExceeded, Refused, kit
 from raftify_ffi._calls.calls import Path, beginning_of
+from raftify_ffi._classes.definition.replicated import signature_of
 from raftify_ffi._model.call_format import headroom_prefix
-from raftify_ffi._replicated.definition.replicated import signature_of
 from raftify_ffi.kit import Dicts, SharedState
 from raftify_ffi.kit._dicts import caches
 from raftify_ffi.testing import RaftClusters

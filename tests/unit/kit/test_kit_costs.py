@@ -13,12 +13,12 @@ from msgspec import msgpack
 from raftify_ffi import Refused, Replicated, command, kit
 from raftify_ffi._capacity.object_sizes import command_memory, contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._classes.definition.methods import Command, Method
+from raftify_ffi._classes.definition.replicated import interface_of, signature_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import INTERNAL_PREFIX, NEWEST_FORMAT, prefix_for
 from raftify_ffi._model.call_format import read_call
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.definition.methods import Command, Method
-from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX, NEWEST_FORMAT, prefix_for
 from raftify_ffi.kit import Counters, Dicts, Leases, Limits, Queues, Sets, SharedState
 from raftify_ffi.kit._channels.state import Channels
 from raftify_ffi.kit._common.declaration import kit_part

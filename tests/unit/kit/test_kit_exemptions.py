@@ -10,11 +10,11 @@ import pytest
 
 from raftify_ffi import QuotaExceeded, Refused
 from raftify_ffi._capacity.plan import AMPLE_PLAN, MemoryPlan, NodePlan
+from raftify_ffi._classes.definition.methods import Command
+from raftify_ffi._classes.definition.replicated import interface_of, signature_of
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._node.classes.alarm_clock import internal_call
-from raftify_ffi._replicated.definition.methods import Command
-from raftify_ffi._replicated.definition.replicated import interface_of, signature_of
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._common import declaration
 from raftify_ffi.kit._queues.messages import Held, New, Put, Taker

@@ -9,8 +9,8 @@ import pytest
 
 from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity import ledger
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.table.byte_table import ByteTable
+from raftify_ffi._formats import NEWEST_FORMAT
+from raftify_ffi._tables.byte_table import ByteTable
 from raftify_ffi.kit import SharedState
 from support.kit.ledger import Application
 from support.kit.random_commands import OrdinaryUse

@@ -8,8 +8,8 @@ import pytest
 
 from raftify_ffi import InvalidArgument, RaftServiceClient, Refused, Timed, kit
 from raftify_ffi._calls.calls import Path, beginning_of
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi.kit import Queues
 from support.kit.outcomes import cluster as cluster
 from support.kit.outcomes import shared as shared

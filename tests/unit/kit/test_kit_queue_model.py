@@ -5,10 +5,10 @@ from dataclasses import dataclass
 
 import pytest
 
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.table import byte_table
+from raftify_ffi._tables import byte_table
 from raftify_ffi.kit import Queues
 from raftify_ffi.kit._common.name_index import NameIndex
 from raftify_ffi.kit._common.rows import Rows

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from raftify_ffi import Replicated, Table, command
-from raftify_ffi._replicated.size import estimate
+from raftify_ffi._classes.size import estimate
 from raftify_ffi.kit import SharedState
 from raftify_ffi.kit._dicts import history as dict_history
 from raftify_ffi.kit._queues.messages import New, Taker

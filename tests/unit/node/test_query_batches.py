@@ -8,8 +8,8 @@ import pytest
 
 from raftify_ffi import ApplyError, Closed, RaftTimeout, Replicated, query
 from raftify_ffi._apply import fast_queries, query_threads
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._ffi.node import NativeNode
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from support.harness import one_node
 from support.node.slow_queries import Purse
 from support.node.slow_queries import gate as gate

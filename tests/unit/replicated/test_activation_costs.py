@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Replicated
-from raftify_ffi._replicated.context import RUNNING
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
-from raftify_ffi._replicated.machine import slices
+from raftify_ffi._context.moment import RUNNING
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import CARRY_OVER_FORMAT, TOUCHED_FIELDS_FORMAT
+from raftify_ffi._migrations import slices
 from support.replicated.generated_activations import outcome_of, program
 from support.replicated.releases import Load
 from support.replicated.releases import load as load

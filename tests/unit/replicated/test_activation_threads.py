@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import TOUCHED_FIELDS_FORMAT
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import TOUCHED_FIELDS_FORMAT
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._classes.snapshot import chunks as snapshot_chunks
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
 

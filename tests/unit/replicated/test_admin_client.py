@@ -3,7 +3,7 @@
 import pytest
 
 from raftify_ffi import RaftServiceClient, Refused
-from raftify_ffi._replicated.admin.client import TableAdmin
+from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi.kit import SqliteStore
 from support.harness import one_node
 

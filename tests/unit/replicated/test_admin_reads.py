@@ -9,8 +9,8 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Datastore, Index, Refused, Replicated, Since, Table, Timed, Unique, command, kit
-from raftify_ffi._replicated.codec.stored_types import type_text
-from raftify_ffi._replicated.codec.zones import decode_with_zones
+from raftify_ffi._values.codec.zones import decode_with_zones
+from raftify_ffi._values.types.stored_types import type_text
 from support.replicated.admin import admin_of, by_hand, encoded, key
 from support.replicated.datastores import Pair
 

@@ -14,12 +14,12 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import Index, Refused, Table, Unique, UniqueViolation
+from raftify_ffi._admin.change_summaries import changes_of
+from raftify_ffi._datastore.admin import repair_run
+from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi._model.call_format import headroom_prefix
 from raftify_ffi._model.prepare import FULL
-from raftify_ffi._replicated.datastore import repair_run
-from raftify_ffi._replicated.datastore.display import changes_of
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.table.keys import key_codec
+from raftify_ffi._tables.keys import key_codec
 from support.replicated import seeded_types
 from support.replicated.admin import admin_of, by_hand, encoded, key
 from support.replicated.row_releases import Deployment, release

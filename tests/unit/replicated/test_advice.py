@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.versions.schema import schema_changes, schema_of
+from raftify_ffi._classes.definition.replicated import versions_of
+from raftify_ffi._classes.versions.differences import schema_changes, schema_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import holder_of

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftify_ffi import Timed, command
-from raftify_ffi._replicated.formats import NAN_ALARM_FORMAT
+from raftify_ffi._formats import NAN_ALARM_FORMAT
 from support.kit.clock import later
 from support.replicated.replica import Replica
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftify_ffi import InvalidConfig, Replicated
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._node.classes.alarm_clock import _when
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi.testing import RaftClusters
 from raftify_ffi.testing._alone import Alone
 from support.polling import until

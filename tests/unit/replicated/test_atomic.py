@@ -9,12 +9,12 @@ from msgspec import msgpack
 from raftify_ffi import InvalidArgument, Refused, WrongDirectory
 from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.definition import transactions
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of, versions_of
-from raftify_ffi._replicated.snapshot.framing import head_of
-from raftify_ffi._replicated.table.byte_table import ByteTable
-from raftify_ffi._replicated.table.changes import RowLimit
+from raftify_ffi._classes.definition import transactions
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import interface_of, versions_of
+from raftify_ffi._classes.snapshot.framing import head_of
+from raftify_ffi._tables.byte_table import ByteTable
+from raftify_ffi._tables.changes import RowLimit
 from support.replicated.atomic_bank import (
     BANK,
     HOOK,

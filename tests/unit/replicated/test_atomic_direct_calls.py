@@ -8,10 +8,10 @@ import pytest
 
 from raftify_ffi import InvalidConfig
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.definition import transactions
-from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.table.changes import RowLimit
+from raftify_ffi._classes.definition import transactions
+from raftify_ffi._classes.definition.replicated import versions_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._tables.changes import RowLimit
 from support.replicated.atomic_bank import BANK, HOOK, MIGRATION, NOTE, PLAIN, WITH_DICT, balances, running
 from support.replicated.releases import IMPORTS, Load, edited
 from support.replicated.releases import load as load

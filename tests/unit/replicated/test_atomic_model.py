@@ -5,7 +5,7 @@ import random
 import pytest
 
 from raftify_ffi import Refused
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.atomic import Depot, FirstDepot, Model, contents_of, fails, script_of
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica

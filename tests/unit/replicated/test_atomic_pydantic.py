@@ -9,7 +9,7 @@ import pytest
 from pydantic import AwareDatetime, BaseModel, Field, ValidationError
 
 from raftify_ffi import Refused, Replicated, Table, command
-from raftify_ffi._replicated.table.byte_table import ByteTable
+from raftify_ffi._tables.byte_table import ByteTable
 from support.replicated.digest_passes import differences
 from support.replicated.models import described
 from support.replicated.replica import Replica

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Refused, Replicated, Table, command
-from raftify_ffi._replicated.definition import transactions
-from raftify_ffi._replicated.table import changes
-from raftify_ffi._replicated.table.byte_table import ByteTable
-from raftify_ffi._replicated.table.changes import RowLimit
+from raftify_ffi._classes.definition import transactions
+from raftify_ffi._tables import changes
+from raftify_ffi._tables.byte_table import ByteTable
+from raftify_ffi._tables.changes import RowLimit
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica
@@ -219,6 +219,6 @@ def test_a_node_that_runs_out_of_memory_names_the_command_and_the_way_out(monkey
         def recount(self) -> None:
             raise MemoryError
 
-    monkeypatch.setattr("raftify_ffi._replicated.deterministic.call_applier.has_memory", lambda: False)
+    monkeypatch.setattr("raftify_ffi._deterministic.call_applier.has_memory", lambda: False)
     with pytest.raises(MemoryError, match=r"out of memory in Shop\.recount.*page through the table"):
         Replica(Shop).call(Shop.recount)

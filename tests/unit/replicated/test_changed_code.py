@@ -12,7 +12,7 @@ import pytest
 from raftify_ffi._checks.releases.hashing.fingerprint import Body, Fingerprint, fingerprint_of
 from raftify_ffi._checks.releases.policy import Policy, Verdict
 from raftify_ffi._checks.releases.release import Release
-from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._classes.definition.replicated import versions_of
 from raftify_ffi.kit import SharedState
 from support.running.source_modules import module_of
 

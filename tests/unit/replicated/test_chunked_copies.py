@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from raftify_ffi._replicated.digest.walk import _KEYS_PER_COPY, _copied
+from raftify_ffi._machine.digest.state_walk import _KEYS_PER_COPY, _copied
 from raftify_ffi._util.collector import untracked_chunks
 
 

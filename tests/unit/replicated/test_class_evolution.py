@@ -13,8 +13,8 @@ import pytest
 from raftify_ffi import Raft, Refused, Replicated, Since, command
 from raftify_ffi._calls.calls import Path as PartPath
 from raftify_ffi._calls.calls import beginning_of
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.class_evolution import Old, OldNote
 from support.replicated.replica import Replica
 

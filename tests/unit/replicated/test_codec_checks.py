@@ -17,15 +17,15 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import InvalidArgument, Json
-from raftify_ffi._replicated.codec.annotations import Kind, analyze_type
-from raftify_ffi._replicated.codec.compare import identical
-from raftify_ffi._replicated.codec.complete import CompletenessCheck
-from raftify_ffi._replicated.codec.lossless import LosslessEncoder
-from raftify_ffi._replicated.codec.result_encoder import ResultEncoder
-from raftify_ffi._replicated.codec.validation import keeps_shape
-from raftify_ffi._replicated.codec.values import Codec
-from raftify_ffi._replicated.definition.arguments import ArgumentCodec
-from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._classes.definition.arguments import ArgumentCodec
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._values.codec.compare import identical
+from raftify_ffi._values.codec.complete import CompletenessCheck
+from raftify_ffi._values.codec.lossless import LosslessEncoder
+from raftify_ffi._values.codec.result_encoder import ResultEncoder
+from raftify_ffi._values.codec.validation import keeps_shape
+from raftify_ffi._values.codec.value_codec import Codec
+from raftify_ffi._values.types.annotations import Kind, analyze_type
 from support.replicated.generated_types import Colour, fingerprint
 from support.replicated.replica import Replica, holder_of
 from support.replicated.seeded_types import ORDINARY_RECORDS, Sample, basic_types, mutated, nested_type, scalar_unions

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from raftify_ffi._replicated.machine.slices import Slices
+from raftify_ffi._migrations.slices import Slices
 from raftify_ffi._util.collector import collections_paused, without_collections
 
 

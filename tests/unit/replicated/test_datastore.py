@@ -30,16 +30,16 @@ from raftify_ffi import (
     on_activation,
     query,
 )
+from raftify_ffi._admin.change_summaries import changes_of
 from raftify_ffi._apply.faults import LocalFault, is_node_fault
 from raftify_ffi._apply.offline import restore_snapshot
 from raftify_ffi._capacity.admission import WorkShare
 from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._datastore.commands import batch
+from raftify_ffi._datastore.state.log_entries import ENTRY_PREFIX
 from raftify_ffi._model.prepare import FULL, WAIT
-from raftify_ffi._replicated.datastore import batch
-from raftify_ffi._replicated.datastore.display import changes_of
-from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
-from raftify_ffi._replicated.machines import new_machine
-from raftify_ffi._replicated.table.byte_table import ByteTable
+from raftify_ffi._new_machine import new_machine
+from raftify_ffi._tables.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair, digest_of
 

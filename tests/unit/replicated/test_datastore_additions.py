@@ -9,7 +9,7 @@ from typing import Literal, NamedTuple
 import pytest
 
 from raftify_ffi import Datastore, Refused, Table, WrongDirectory, command
-from raftify_ffi._replicated.machines import new_machine
+from raftify_ffi._new_machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
 

@@ -3,7 +3,7 @@
 import pytest
 
 from raftify_ffi import Datastore
-from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._classes.definition.replicated import interface_of
 from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load

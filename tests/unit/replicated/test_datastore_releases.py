@@ -11,9 +11,9 @@ from msgspec import Meta, msgpack
 
 from raftify_ffi import ApplyError, Datastore, Replicated, Since, Table, Timed, WrongDirectory, command
 from raftify_ffi._bridge.stored_version import StoredVersion, _announced
-from raftify_ffi._replicated.datastore.entries import ENTRY_PREFIX
-from raftify_ffi._replicated.machine.host import LoggedActivation
-from raftify_ffi._replicated.machines import new_machine
+from raftify_ffi._classes.host.machine_host import LoggedActivation
+from raftify_ffi._datastore.state.log_entries import ENTRY_PREFIX
+from raftify_ffi._new_machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
 

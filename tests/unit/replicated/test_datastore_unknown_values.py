@@ -15,8 +15,8 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import ApplyError, Json, Refused, Table
-from raftify_ffi._replicated.datastore.changes import CommandChanges
-from raftify_ffi._replicated.table import changes as table_changes
+from raftify_ffi._datastore.commands.command_changes import CommandChanges
+from raftify_ffi._tables import changes as table_changes
 from support.replicated.row_releases import Deployment, release
 
 

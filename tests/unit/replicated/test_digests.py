@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import pytest
 
 from raftify_ffi import Replicated, Since
-from raftify_ffi._replicated.digest import walk as digest_walk
+from raftify_ffi._machine.digest import state_walk as digest_walk
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
 

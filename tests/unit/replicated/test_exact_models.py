@@ -12,7 +12,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
 from raftify_ffi import Replicated, Since, command
-from raftify_ffi._replicated.snapshot import chunks
+from raftify_ffi._classes.snapshot import chunks
 from support.replicated.replica import Replica
 
 T = TypeVar("T")

@@ -7,10 +7,10 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Replicated, command
-from raftify_ffi._replicated.definition.format_markers import Added, Derived, Removed
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.snapshot.framing import head_of
+from raftify_ffi._classes.definition.format_markers import Added, Derived, Removed
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._classes.snapshot.framing import head_of
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica
 

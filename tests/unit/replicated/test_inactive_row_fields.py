@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, Since, Table, command
-from raftify_ffi._replicated.formats import INACTIVE_ROW_FIELD_FORMAT
+from raftify_ffi._formats import INACTIVE_ROW_FIELD_FORMAT
 from support.replicated.replica import Replica
 
 

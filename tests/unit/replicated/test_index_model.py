@@ -14,11 +14,11 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raftify_ffi import Datastore, Index, Refused, Table, Unique, UniqueViolation, command, query
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._datastore.commands import batch
+from raftify_ffi._datastore.indexes import index_entries as entries
 from raftify_ffi._model.prepare import WAIT
-from raftify_ffi._replicated.datastore import batch
-from raftify_ffi._replicated.datastore.indexes import entries
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.table import byte_table
+from raftify_ffi._tables import byte_table
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import Pair
 

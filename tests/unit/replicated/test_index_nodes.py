@@ -11,14 +11,14 @@ import pytest
 
 from raftify_ffi import Datastore, Index, QuotaExceeded, Replicated, Table, Timed, Unique, UniqueViolation, command
 from raftify_ffi._apply.faults import LocalFault
+from raftify_ffi._datastore.indexes.index_entries import IndexEntries
+from raftify_ffi._datastore.indexes.row_reader import RowReader
+from raftify_ffi._datastore.state.log_entries import decode_alarm_failure
+from raftify_ffi._migrations import slices
 from raftify_ffi._model.prepare import FULL
-from raftify_ffi._replicated.codec import zones
-from raftify_ffi._replicated.datastore.entries import decode_alarm_failure
-from raftify_ffi._replicated.datastore.indexes.entries import IndexEntries
-from raftify_ffi._replicated.datastore.indexes.row_reader import RowReader
-from raftify_ffi._replicated.machine import slices
-from raftify_ffi._replicated.machines import new_machine
-from raftify_ffi._replicated.table.byte_table import ByteTable
+from raftify_ffi._new_machine import new_machine
+from raftify_ffi._tables.byte_table import ByteTable
+from raftify_ffi._values.codec import zones
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastore_releases import load
 from support.replicated.datastores import Pair, digest_of

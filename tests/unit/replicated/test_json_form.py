@@ -16,16 +16,16 @@ import pytz
 from msgspec import msgpack
 
 from raftify_ffi import Json, Table
-from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.values import Codec
-from raftify_ffi._replicated.datastore.row_type import RowType
-from raftify_ffi._replicated.datastore.schema import members_of
-from raftify_ffi._replicated.inspection.json_form import json_form
-from raftify_ffi._replicated.inspection.json_keys import KeyForm
-from raftify_ffi._replicated.inspection.json_text import InvalidValue, json_line, parse_json
-from raftify_ffi._replicated.inspection.type_texts import members_of_text
-from raftify_ffi._replicated.table.field import TableType
-from raftify_ffi._replicated.table.keys import key_codec
+from raftify_ffi._datastore.rows.row_type import RowType
+from raftify_ffi._datastore.state.schema import members_of
+from raftify_ffi._tables.field import TableType
+from raftify_ffi._tables.json_keys import KeyForm
+from raftify_ffi._tables.keys import key_codec
+from raftify_ffi._values.codec.value_codec import Codec
+from raftify_ffi._values.json.head_types import members_of_text
+from raftify_ffi._values.json.json_form import json_form
+from raftify_ffi._values.json.json_text import InvalidValue, json_line, parse_json
+from raftify_ffi._values.types.annotations import analyze_type
 from support.replicated import seeded_types
 from support.replicated.generated_types import Colour, Level
 from support.replicated.seeded_types import Sample, collection, fixed_tuple, mapping, record, union

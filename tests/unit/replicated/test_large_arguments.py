@@ -11,9 +11,9 @@ from pydantic import BaseModel
 from raftify_ffi import Replicated, command
 from raftify_ffi._capacity.object_sizes import contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.machine.large_calls import checked_growth
-from raftify_ffi._replicated.size.arguments import decoding_memory
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._classes.size.decoding_memory import decoding_memory
+from raftify_ffi._machine.large_calls import checked_growth
 from support.replicated.large_commands import MIB, call, machine_of, outcomes
 from support.replicated.replica import holder_of
 

@@ -13,10 +13,10 @@ from raftify_ffi import Replicated, command, kit
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.object_sizes import contents_of
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._classes.definition.arguments import MAX_COMMAND_ITEMS
+from raftify_ffi._formats import NEWEST_FORMAT
+from raftify_ffi._machine.large_calls import checked_growth
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.definition.arguments import MAX_COMMAND_ITEMS
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
-from raftify_ffi._replicated.machine.large_calls import checked_growth
 from raftify_ffi.kit import Dicts, SharedState, _sets
 from raftify_ffi.testing import RaftClusters
 from support.polling import TIMEOUT

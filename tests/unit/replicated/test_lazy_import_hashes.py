@@ -12,7 +12,7 @@ from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._checks.releases.policy import Policy, Verdict
 from raftify_ffi._checks.releases.release import Release, release_of
 from raftify_ffi._checks.releases.source_reader import source_digests_of
-from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._classes.definition.replicated import versions_of
 
 FILES = {
     "till.py": """

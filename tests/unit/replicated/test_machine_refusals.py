@@ -6,10 +6,10 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import FormatTooNew, Refused, Replicated, Timed, WrongDirectory, command
+from raftify_ffi._classes.snapshot.framing import row
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.snapshot.framing import row
 from support.replicated.replica import Replica
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Refused, kit
-from raftify_ffi._checks.mistakes.object_walk import objects_in_state
+from raftify_ffi._deterministic.checks.object_walk import objects_in_state
 from support.harness import one_node
 from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load

@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused
-from raftify_ffi._replicated.formats import MIXED_SLOTS_FORMAT
+from raftify_ffi._formats import MIXED_SLOTS_FORMAT
 from support.replicated.replica import Replica, holder_of
 
 

@@ -12,11 +12,11 @@ from msgspec import msgpack
 from pydantic import BaseModel, Field, create_model
 
 from raftify_ffi import InvalidArgument, Refused, Replicated, Since, command, query
-from raftify_ffi._replicated.codec.slow_patterns import is_slow
-from raftify_ffi._replicated.codec.type_info import slow_patterns_in
-from raftify_ffi._replicated.codec.type_text import type_of
-from raftify_ffi._replicated.definition.description import MethodDescription, ParameterDescription
-from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._classes.definition.description import MethodDescription, ParameterDescription
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._values.types.slow_patterns import is_slow
+from raftify_ffi._values.types.type_info import slow_patterns_in
+from raftify_ffi._values.types.type_text import type_of
 from raftify_ffi.cli._calls import values_of
 from raftify_ffi.cli._exit import InvalidUsage
 from support.replicated.replica import Replica, holder_of

@@ -9,9 +9,9 @@ from msgspec import msgpack
 
 from raftify_ffi import Refused, WrongDirectory
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import signature_of, versions_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.digest_passes import differences
 from support.replicated.models import described
 from support.replicated.releases import Load

@@ -18,11 +18,11 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, JsonValue, Pos
 from typing_extensions import TypedDict  # as applications that also support older Pythons do
 
 from raftify_ffi import InvalidArgument, Json, Refused, Replicated, Table, command
-from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.compare import is_frozen
-from raftify_ffi._replicated.definition.description import description_of
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.size.walk import SizeWalk
+from raftify_ffi._classes.definition.description import description_of
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._classes.size.size_walk import SizeWalk
+from raftify_ffi._values.codec.compare import is_frozen
+from raftify_ffi._values.types.annotations import analyze_type
 from raftify_ffi.cli._calls import values_of
 from support.replicated.digest_passes import differences
 from support.replicated.models import described

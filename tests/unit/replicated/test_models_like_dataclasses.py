@@ -9,7 +9,7 @@ import pytest
 from msgspec import msgpack
 from pydantic import BaseModel, GetCoreSchemaHandler
 
-from raftify_ffi._replicated.definition.replicated import signature_of
+from raftify_ffi._classes.definition.replicated import signature_of
 from support.replicated.generated_types import fingerprint
 from support.replicated.replica import Replica, holder_of
 from support.replicated.seeded_types import mutated, nested_type

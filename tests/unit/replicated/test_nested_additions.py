@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, Since, command
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.replica import Replica
 
 

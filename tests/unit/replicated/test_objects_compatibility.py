@@ -11,9 +11,9 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Refused, Replicated, WrongDirectory, command
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi.testing import CheckFailed, check
 from support.harness import one_node
 from support.polling import TIMEOUT

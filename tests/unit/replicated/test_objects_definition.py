@@ -14,12 +14,12 @@ import msgspec
 import pytest
 
 from raftify_ffi import InvalidArgument, InvalidConfig, Raft, Refused, Replicated, Timed, command, query
-from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.result_encoder import ResultEncoder
-from raftify_ffi._replicated.codec.values import Codec
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.random import EntryRandom
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._context.random import EntryRandom
+from raftify_ffi._values.codec.result_encoder import ResultEncoder
+from raftify_ffi._values.codec.value_codec import Codec
+from raftify_ffi._values.types.annotations import analyze_type
 
 
 class Colour(enum.Enum):

@@ -13,10 +13,10 @@ import pytest
 
 from raftify_ffi import Applied, FormatTooNew, cli_main
 from raftify_ffi._apply.faults import is_node_fault
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.snapshots.serialized_state import whole
 from raftify_ffi._ffi.offline import inspect
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.snapshot.rows import whole
 from support.harness import one_node
 from support.locations import ROOT
 from support.replicated.objects_format import Count, rows

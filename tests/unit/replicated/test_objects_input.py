@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from raftify_ffi import Applied, Refused
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.objects_input import Colour, Item, Shelf, call
 
 

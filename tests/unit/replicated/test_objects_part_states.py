@@ -19,8 +19,8 @@ from raftify_ffi import (
     command,
     query,
 )
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi.testing._states import state_of_object
 from support.harness import one_node
 from support.replicated.objects_part_states import HallV1

@@ -19,7 +19,7 @@ from raftify_ffi import (
     cli_main,
     command,
 )
-from raftify_ffi._replicated.definition.replicated import interface_of
+from raftify_ffi._classes.definition.replicated import interface_of
 from support.harness import one_node
 from support.replicated.objects_parts import WRONG
 from support.state_machines.classes_with_parts import Account, Lock, Shelf, Shop, Table

@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from raftify_ffi import RaftServiceClient, Refused, Replicated, command, kit, query
+from raftify_ffi._classes.definition.replicated import interface_of
 from raftify_ffi._errors import apply_error
-from raftify_ffi._replicated.definition.replicated import interface_of
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.replicated.replica import Replica

@@ -8,7 +8,7 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Applied, Replicated, command, query
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 
 
 @dataclasses.dataclass

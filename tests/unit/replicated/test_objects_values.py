@@ -15,8 +15,8 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import InvalidArgument
-from raftify_ffi._replicated.codec.annotations import analyze_type
-from raftify_ffi._replicated.codec.values import Codec
+from raftify_ffi._values.codec.value_codec import Codec
+from raftify_ffi._values.types.annotations import analyze_type
 from support.replicated.generated_types import SeasonalZone, fingerprint
 from support.replicated.replica import Replica, holder_of
 

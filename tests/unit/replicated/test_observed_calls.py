@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from raftify_ffi import Timed, kit
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.formats import prefix_for
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._formats import prefix_for
 from support.replicated.checked_replica import CheckedReplica
 from support.replicated.releases import Load
 from support.replicated.releases import load as load

@@ -15,7 +15,7 @@ from pydantic import BaseModel
 from raftify_ffi import Replicated, Table, command
 from raftify_ffi._apply.faults import DOUBTFUL, FAULT, OUTCOME, Kind, classify
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
-from raftify_ffi._replicated.formats import PRICED_MODELS_FORMAT
+from raftify_ffi._formats import PRICED_MODELS_FORMAT
 from support.replicated.large_commands import MIB, call, machine_of, outcomes
 from support.replicated.replica import Replica
 

@@ -9,8 +9,8 @@ from msgspec.inspect import type_info
 
 from raftify_ffi import RaftServiceClient, Replicated, Since, command, query
 from raftify_ffi._checks.releases.hashing.code_walk import any_constant
-from raftify_ffi._replicated.codec.additions import NotDefault, additions_in, strip
-from raftify_ffi._replicated.codec.widening import widening
+from raftify_ffi._values.types.additions import NotDefault, additions_in, strip
+from raftify_ffi._values.widening.converters import widening
 from support.harness import one_node
 
 

@@ -4,12 +4,12 @@ import pytest
 from msgspec import msgpack
 
 from raftify_ffi import Refused, Timed, command
+from raftify_ffi._classes.definition.description import description_of_part
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import interface_of
+from raftify_ffi._classes.snapshot.framing import head_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.definition.description import description_of_part
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import interface_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.snapshot.framing import head_of
 from raftify_ffi.kit import Dicts, Queues, SharedState
 
 

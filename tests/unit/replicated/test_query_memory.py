@@ -21,11 +21,11 @@ from raftify_ffi._apply.query_threads import QueryThreads
 from raftify_ffi._apply.scheduler import Scheduler
 from raftify_ffi._capacity import admission
 from raftify_ffi._capacity.plan import MemoryPlan, NodePlan
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._ffi.logs import NodeLog
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._model.store import placed
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
 from raftify_ffi.kit import Dicts, Leases, Queues, Sets
 from support.polling import until
 

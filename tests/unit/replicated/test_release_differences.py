@@ -9,8 +9,8 @@ from raftify_ffi._checks.releases.hashing.code_hashes import Body, Fingerprint
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._checks.releases.policy import Policy
 from raftify_ffi._checks.releases.release import Release, release_of
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import versions_of
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import versions_of
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 

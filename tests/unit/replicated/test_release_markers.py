@@ -8,12 +8,12 @@ from msgspec import convert, msgpack
 
 from raftify_ffi import RaftError, Refused, Replicated
 from raftify_ffi._calls.query_calls import question_of
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import CARRY_OVER_FORMAT
-from raftify_ffi._replicated.versions.preflight import activation_obstacles
-from raftify_ffi._replicated.versions.results import result_reader
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import signature_of, versions_of
+from raftify_ffi._classes.versions.results import result_reader
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import CARRY_OVER_FORMAT
+from raftify_ffi._migrations.preflight import activation_obstacles
 from support.replicated.releases import Load
 from support.replicated.releases import load as load
 from support.replicated.replica import Replica

@@ -21,9 +21,9 @@ from raftify_ffi._checks.releases.release import MAX_ANNOUNCED_BYTES, Announceme
 from raftify_ffi._checks.releases.source_digests import SourceChange, SourceDigests
 from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._checks.releases.switches import Switch
-from raftify_ffi._replicated.codec import annotations as type_analysis
-from raftify_ffi._replicated.definition.replicated import versions_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._classes.definition.replicated import versions_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._values.types import annotations as type_analysis
 from support.replicated.release_pairs import programs
 from support.replicated.releases import Load
 from support.replicated.releases import load as load

@@ -14,13 +14,13 @@ import msgspec
 import pytest
 
 from raftify_ffi import Replicated, command, kit
-from raftify_ffi._replicated.codec.validation import contents
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
-from raftify_ffi._replicated.snapshot import sharing as snapshot_sharing
-from raftify_ffi._replicated.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
-from raftify_ffi._replicated.snapshot.framing import Pacer
-from raftify_ffi._replicated.snapshot.read_back import ReadBack
+from raftify_ffi._classes.snapshot import chunks as snapshot_chunks
+from raftify_ffi._classes.snapshot.chunks import BATCH_BYTES, BATCH_OBJECTS, MAX_CHUNK_BYTES
+from raftify_ffi._classes.snapshot.framing import Pacer
+from raftify_ffi._classes.snapshot.read_back import ReadBack
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.snapshots import sharing as snapshot_sharing
+from raftify_ffi._values.codec.validation import contents
 from support.replicated.replica import Replica, holder_of
 
 SEEDS = 6

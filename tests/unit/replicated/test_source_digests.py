@@ -18,7 +18,7 @@ from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from raftify_ffi._checks.releases.source_digests import SourceChange, SourceDigests, listed_edits
 from raftify_ffi._checks.releases.source_reader import source_digests_of
 from raftify_ffi._checks.releases.source_syntax import digest_module
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
+from raftify_ffi._deterministic.machine import DeterministicMachine
 
 BILLING = """
 from raftify_ffi import Replicated, command, query, query as read

@@ -14,13 +14,13 @@ import pytest
 from raftify_ffi import QuotaExceeded, Replicated, command
 from raftify_ffi._capacity.host import node_memory
 from raftify_ffi._capacity.plan import MemoryPlan
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import signature_of, versions_of
+from raftify_ffi._classes.size import estimate
+from raftify_ffi._classes.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
+from raftify_ffi._classes.size.size_walk import SizeWalk
 from raftify_ffi._model.store import Applied
 from raftify_ffi._model.store_interface import Batch
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.size import estimate
-from raftify_ffi._replicated.size.estimate import COMMAND_OVERHEAD_BYTES, StateSize
-from raftify_ffi._replicated.size.walk import SizeWalk
 from raftify_ffi.kit import SharedState
 from raftify_ffi.testing import RaftClusters
 from support.replicated.replica import Replica

@@ -15,10 +15,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftify_ffi import Replicated, Since, Table, command, kit, query
-from raftify_ffi._replicated.size.walk import SizeWalk
-from raftify_ffi._replicated.table import byte_table, field, ordered
-from raftify_ffi._replicated.table.byte_table import ByteTable
-from raftify_ffi._replicated.table.keys import decode_float, encode_float, key_codec
+from raftify_ffi._classes.size.size_walk import SizeWalk
+from raftify_ffi._tables import byte_table, field, ordered
+from raftify_ffi._tables.byte_table import ByteTable
+from raftify_ffi._tables.keys import decode_float, encode_float, key_codec
 from raftify_ffi.kit._limiters import state as limits_state
 from support.compat.table_history import digest_of
 from support.locations import ROOT

@@ -13,12 +13,12 @@ import pytest
 from msgspec import Meta
 
 from raftify_ffi import ApplyError, Datastore, Refused, Replicated, Since, Table, command, query
-from raftify_ffi._replicated.codec.stored_types import type_text
-from raftify_ffi._replicated.datastore.schema import own_schema
-from raftify_ffi._replicated.formats import NEWEST_FORMAT, SHORT_BOUND_FORMAT
-from raftify_ffi._replicated.snapshot.framing import head_of
-from raftify_ffi._replicated.table import byte_table
-from raftify_ffi._replicated.table.keys import key_codec, key_codec_for_text
+from raftify_ffi._classes.snapshot.framing import head_of
+from raftify_ffi._datastore.state.schema import own_schema
+from raftify_ffi._formats import NEWEST_FORMAT, SHORT_BOUND_FORMAT
+from raftify_ffi._tables import byte_table
+from raftify_ffi._tables.keys import key_codec, key_codec_for_text
+from raftify_ffi._values.types.stored_types import type_text
 from support.replicated.datastores import Pair
 from support.replicated.digest_passes import differences
 from support.replicated.replica import Replica

@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raftify_ffi import Datastore, Refused, Replicated, Table, command, query
-from raftify_ffi._replicated.formats import SHORT_BOUND_FORMAT
+from raftify_ffi._formats import SHORT_BOUND_FORMAT
 from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
 from support.replicated.table import small_limits as small_limits

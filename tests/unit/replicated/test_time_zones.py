@@ -12,8 +12,8 @@ import pytz
 from dateutil import tz
 
 from raftify_ffi import Replicated
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.snapshot import chunks as snapshot_chunks
+from raftify_ffi._classes.snapshot import chunks as snapshot_chunks
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.replica import Replica, holder_of
 from support.replicated.time_zones import Calendar
 

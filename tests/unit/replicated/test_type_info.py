@@ -5,7 +5,7 @@ from typing import Any
 
 from pydantic import create_model
 
-from raftify_ffi._replicated.codec.type_info import needs_stand_ins, type_info
+from raftify_ffi._values.types.type_info import needs_stand_ins, type_info
 
 
 def calls_to_decide(depth: int) -> int:

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from raftify_ffi._replicated.codec.type_text import type_of
-from raftify_ffi._replicated.versions.schema import Schema, schema_changes
+from raftify_ffi._classes.versions.differences import Schema, schema_changes
+from raftify_ffi._values.types.type_text import type_of
 
 
 def changes(old, new):

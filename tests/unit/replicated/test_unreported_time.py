@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from raftify_ffi import LeadershipLost, RaftTimeout
+from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._model.store import Applied, placed
 from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.classes.alarm_clock import AlarmClock
 from raftify_ffi._node.classes.unreported_time import UnreportedTime, load_measurements, save_measurements
-from raftify_ffi._replicated.definition.replicated import signature_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
 from raftify_ffi._util.cancel_scope import CancelScope, cancel_all
 from support.replicated.alarms import Guests
 from support.simulators.kit.cluster import run_now

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from raftify_ffi import WrongDirectory
-from raftify_ffi._replicated.definition.hashes import hash_of
-from raftify_ffi._replicated.definition.replicated import signature_of, versions_of
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.snapshot.framing import head_of
+from raftify_ffi._classes.definition.hashes import hash_of
+from raftify_ffi._classes.definition.replicated import signature_of, versions_of
+from raftify_ffi._classes.snapshot.framing import head_of
+from raftify_ffi._deterministic.machine import DeterministicMachine
 from support.replicated.replica import Replica
 
 PROGRAM = """

@@ -19,8 +19,10 @@ from pydantic import BaseModel
 
 from raftify_ffi import Replicated, Since, Table, command, on_activation
 from raftify_ffi._apply.faults import is_node_fault
-from raftify_ffi._replicated.codec import rows, values, zones
-from raftify_ffi._replicated.context import in_format
+from raftify_ffi._context.moment import in_format
+from raftify_ffi._values.codec import row_codec as rows
+from raftify_ffi._values.codec import value_codec as values
+from raftify_ffi._values.codec import zones
 from support.replicated.replica import Replica
 
 BERLIN = ZoneInfo("Europe/Berlin")

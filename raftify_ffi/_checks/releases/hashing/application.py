@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from ...._replicated.codec.added_values import types_within
-from ...._replicated.codec.annotations import Kind
-from ...._replicated.codec.model_fields import model_fields
-from ...._replicated.codec.type_info import type_info
-from ...._replicated.definition.interface import Interface
-from ...._replicated.definition.replicated import layout_of
+from ...._classes.definition.interface import Interface
+from ...._classes.definition.replicated import layout_of
 from ...._util.imported_files import globals_of
 from ...._util.models import is_model
 from ...._util.module_origins import is_application
+from ...._values.types.added_values import types_within
+from ...._values.types.annotations import Kind
+from ...._values.types.model_fields import model_fields
+from ...._values.types.type_info import type_info
 
 PACKAGE: Final = __name__.partition(".")[0]
 _PYDANTIC_PACKAGES: Final = ("pydantic", "pydantic_core")

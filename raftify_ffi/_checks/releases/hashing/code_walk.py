@@ -22,18 +22,18 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ...._replicated.codec.additions import marked_fields
-from ...._replicated.codec.compare import field_names, is_immutable
-from ...._replicated.codec.defaults import equals_default, is_constant_factory
-from ...._replicated.codec.model_fields import model_fields
-from ...._replicated.codec.since import ADDED_MEMBERS
-from ...._replicated.definition.direct_calls import as_written
-from ...._replicated.definition.interface import ALARM_HANDLER
-from ...._replicated.definition.layout import Layout
-from ...._replicated.definition.methods import Method
-from ...._replicated.definition.replicated import layout_of
-from ...._replicated.versions.sources import Source, source_of, syntax_of
+from ...._classes.definition.direct_calls import as_written
+from ...._classes.definition.interface import ALARM_HANDLER
+from ...._classes.definition.layout import Layout
+from ...._classes.definition.methods import Method
+from ...._classes.definition.replicated import layout_of
+from ...._classes.versions.syntax_trees import Source, source_of, syntax_of
 from ...._util.models import is_model
+from ...._values.codec.compare import field_names, is_immutable
+from ...._values.types.additions import marked_fields
+from ...._values.types.defaults import equals_default, is_constant_factory
+from ...._values.types.model_fields import model_fields
+from ...._values.types.since import ADDED_MEMBERS
 from .application import PACKAGE, Application
 from .code_hashes import BYTECODE_PREFIX, UNKNOWN_HASH, Body, short_hash
 from .lazy_names import global_value

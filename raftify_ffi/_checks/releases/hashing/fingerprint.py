@@ -18,19 +18,19 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ...._replicated.codec.added_values import types_within
-from ...._replicated.codec.annotations import kind_at
-from ...._replicated.codec.type_info import type_info
-from ...._replicated.codec.values import Codec
-from ...._replicated.definition.class_rules import ReplayedCode, replayed_code
-from ...._replicated.definition.interface import ALARM_HANDLER, Interface
-from ...._replicated.definition.layout import Field, Marked, Part
-from ...._replicated.definition.replicated import layout_of
-from ...._replicated.definition.signature import Signature
-from ...._replicated.definition.upgrades import has_upgrade
-from ...._replicated.machine.code_checks import command_name
-from ...._replicated.versions.preflight import is_upgrade_called
+from ...._classes.definition.class_rules import ReplayedCode, replayed_code
+from ...._classes.definition.interface import ALARM_HANDLER, Interface
+from ...._classes.definition.layout import Field, Marked, Part
+from ...._classes.definition.replicated import layout_of
+from ...._classes.definition.signature import Signature
+from ...._classes.definition.upgrades import has_upgrade
+from ...._classes.host.code_checks import command_name
+from ...._migrations.preflight import is_upgrade_called
 from ...._util.canonical import ordered
+from ...._values.codec.value_codec import Codec
+from ...._values.types.added_values import types_within
+from ...._values.types.annotations import kind_at
+from ...._values.types.type_info import type_info
 from .application import Application
 from .code_hashes import DEFAULT_PREFIX, UNKNOWN_HASH, UPGRADE, Body, Fingerprint, hook_name, short_hash
 from .code_walk import VersionWalk, Walk, any_constant, plain_constant

@@ -4,8 +4,8 @@ import typing
 from collections.abc import Iterator
 from typing import Annotated, Any, Final
 
-from ...._replicated.codec.model_fields import LIMIT_NAMES, flat_metadata
 from ...._util.models import is_model
+from ...._values.types.model_fields import LIMIT_NAMES, flat_metadata
 
 #: The methods of a model's class that create one.
 CREATING_METHODS: Final = ("model_validate", "model_validate_json", "model_validate_strings", "model_construct")

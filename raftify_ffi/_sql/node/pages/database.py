@@ -13,10 +13,10 @@ from typing import Final
 from ...._apply.applier import MachineStopped
 from ...._apply.faults import LocalFault
 from ...._errors import Closed, DiskFull, Refused
+from ...._formats import PREPARED_SQL_FORMAT
 from ...._model.digests import DigestPart, StateDigest
 from ...._model.store_interface import Apply, Batch, Host
 from ...._model.store_requests import ENTRY
-from ...._replicated.formats import PREPARED_SQL_FORMAT
 from ...._util.threads import in_thread, tell
 from ...errors import NOT_PREPARED
 from ..files import closing_on_error, open_in_thread

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from raftify_ffi import QuotaExceeded
+from raftify_ffi._formats import HEADROOM_FORMAT
 from raftify_ffi._model.call_format import split_headroom
-from raftify_ffi._replicated.formats import HEADROOM_FORMAT
 
 from .cluster import Entry, decode
 from .limits import limit
@@ -174,7 +174,7 @@ class Caches:
     def start(self, client: Client) -> None:
         self.users += [(client, client.spawn(self._user(client))) for _ in range(2)]
         name, shrunk = self.random.choice(CACHES), self.world.profile.limits
-        if "_replicated.timed.MAX_ALARMS_PER_COMMAND" in shrunk:
+        if "_classes.timed.MAX_ALARMS_PER_COMMAND" in shrunk:
             return  # a key then expires a few commands before it is deleted, which is what wakes its watch
 
         def expected() -> dict[str, object]:

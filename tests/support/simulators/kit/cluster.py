@@ -15,6 +15,9 @@ from typing import Any, NamedTuple
 from msgspec import msgpack
 
 from raftify_ffi import LeadershipLost, QuotaExceeded, Refused
+from raftify_ffi._classes.host.machine_host import MachineHost
+from raftify_ffi._deterministic.machine import DeterministicMachine
+from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi._model.call_format import split_headroom
 from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
@@ -22,9 +25,6 @@ from raftify_ffi._model.task_reports import TaskReports
 from raftify_ffi._node.classes.alarm_clock import AlarmClock
 from raftify_ffi._node.classes.eviction import evict
 from raftify_ffi._node.classes.unreported_time import UnreportedTime
-from raftify_ffi._replicated.deterministic.machine import DeterministicMachine
-from raftify_ffi._replicated.formats import INTERNAL_PREFIX
-from raftify_ffi._replicated.machine.host import MachineHost
 from raftify_ffi._util.cancel_scope import CancelScope
 from raftify_ffi.kit import SharedState
 

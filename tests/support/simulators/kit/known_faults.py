@@ -11,9 +11,9 @@ from raftify_ffi import kit
 from raftify_ffi._calls.batcher import AbandonedBatches
 from raftify_ffi._capacity.eviction import Eviction
 from raftify_ffi._capacity.limits import Limit
-from raftify_ffi._replicated.deterministic.verdicts import frees_space
-from raftify_ffi._replicated.snapshot.columns import Columns
-from raftify_ffi._replicated.table.field import TableType
+from raftify_ffi._classes.snapshot.columns import Columns
+from raftify_ffi._deterministic.verdicts import frees_space
+from raftify_ffi._tables.field import TableType
 from raftify_ffi._util import cancel_scope
 from raftify_ffi.kit._common.renewal import Renewal
 from raftify_ffi.kit._common.tracker import StateTracker

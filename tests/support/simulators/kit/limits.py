@@ -21,8 +21,8 @@ SMALL_VALUES = {
     "kit._dicts.caches._MAX_KEYS_PER_STEP": (1, 2),
     "kit._dicts.feed.PAGE_KEYS": (1, 2),
     "kit._dicts.calls._MAX_KEYS_PER_QUERY": (1, 2),
-    "_replicated.table.byte_table._MAX_PAGE_BYTES": (16, 100),
-    "_replicated.table.field.PIECE_ENTRIES": (1, 2),
+    "_tables.byte_table._MAX_PAGE_BYTES": (16, 100),
+    "_tables.field.PIECE_ENTRIES": (1, 2),
     "kit._channels.state._BUFFER_BYTES": (1400, 2700),
     "kit._channels.state._MAX_REPLY_BYTES": (1, 400),
     "kit._queues.state._MAX_REPLY_BYTES": (1, 8),
@@ -36,9 +36,9 @@ SMALL_VALUES = {
     "_calls.batcher._MAX_BATCH_REQUESTS": (2, 3),
     "_calls.batcher._MAX_BATCH_BYTES": (4, 16),
     "kit._common.wait_queue._NEAR_HEAD_POSITIONS": (1, 2),
-    "_replicated.timed.MAX_ALARMS_PER_COMMAND": (1, 2),
-    "_replicated.machine.watch_index._MAX_QUERIES": (4,),
-    "_replicated.machine.watch_index._MAX_PREFIX_CHARS": (1,),
+    "_classes.timed.MAX_ALARMS_PER_COMMAND": (1, 2),
+    "_machine.watch_index._MAX_QUERIES": (4,),
+    "_machine.watch_index._MAX_PREFIX_CHARS": (1,),
 }
 
 

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from raftify_ffi._replicated.formats import NEWEST_FORMAT
+from raftify_ffi._formats import NEWEST_FORMAT
 
 from .limits import draw_limits
 
@@ -64,7 +64,7 @@ class Profile:
             faults.remove(fault)
         limits = draw_limits(rng)
         if workload == "Dicts":  # its model deletes a key in the command in which the key expires
-            limits.pop("_replicated.timed.MAX_ALARMS_PER_COMMAND", None)
+            limits.pop("_classes.timed.MAX_ALARMS_PER_COMMAND", None)
         return cls(
             workload=workload,
             seed=seed,

@@ -1,0 +1,232 @@
+"""Encodes and decodes the arguments of a command or query, as declared. Every argument is always sent, by name."""
+
+import inspect
+from collections.abc import Callable, Mapping
+from functools import cache, cached_property, partial
+from typing import Any, Final, Protocol, Union
+
+import msgspec
+from msgspec import inspect as seen
+from msgspec import msgpack
+
+from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
+from ..._formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
+from ..._util.canonical import ordered
+from ..._values.codec.coders import decoder, encoder
+from ..._values.codec.compare import identical, loss
+from ..._values.codec.complete import CompletenessCheck
+from ..._values.codec.lossless import LosslessEncoder
+from ..._values.codec.validation import check_shape, compare_shapes, keeps_shape
+from ..._values.codec.value_codec import has_offsets, is_exact
+from ..._values.types.annotations import Kind, analyze_type
+from ..._values.types.json_type import check_argument_depth
+from ..._values.types.type_info import slow_patterns_in, without_patterns
+lazy from ..._values.types.patterns import PatternCheck
+
+#: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
+#: take long enough for the leader to count as hung.
+MAX_COMMAND_ITEMS: Final = 250_000
+
+_values_of: Final = msgspec.structs.astuple
+_Parameter: Final = inspect.Parameter
+_HOOK_ADVICE: Final = "; __post_init__ runs again on each node and must leave the fields unchanged"
+
+
+class Arguments(Protocol):
+    """An `ArgumentCodec`, or the wrapper that a datastore puts around one."""
+
+    keyword_only: tuple[str, ...]
+    is_ambiguous: bool
+    #: What each call says about the caller's release, in encoded form. Only a datastore's calls have that.
+    note: bytes
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes: ...
+
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]: ...
+
+    def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]: ...
+
+
+class ArgumentCodec:
+    """The codec of one method's arguments. All class versions share it, and convert the bytes (`_values/types/additions.py`)."""
+
+    note = b""
+
+    def __init__(self, signature: inspect.Signature, kinds: Mapping[str, Kind]) -> None:
+        _, *parameters = signature.parameters.values()
+        self._signature = signature
+        self._kinds = kinds
+        self.keyword_only = tuple(one.name for one in parameters if one.kind is _Parameter.KEYWORD_ONLY)
+
+        self._all_scalars = all(kind.scalar for kind in kinds.values())
+        self._has_dates = any(kind.dates for kind in kinds.values())
+        self._has_models = any(kind.models for kind in kinds.values())
+        self._encode = encoder(models=self._has_models, numpy=True)
+        self._has_unassigned = any(kind.unassigned for kind in kinds.values())
+        #: Whether the codec may accept arguments that Python would encode differently.
+        self.is_ambiguous = self._has_dates or any(kind.records for kind in kinds.values())
+        #: Whether arguments are known to be valid if they encode to the bytes that were sent. A
+        #: dataclass that lacks a field does that too. For models, the other checks are cheaper.
+        self._equal_bytes_suffice = not any(kind.dataclasses or kind.dates or kind.models for kind in kinds.values())
+
+        declared = [(name, kind.annotation) for name, kind in kinds.items()]
+        received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
+        declared_info = _info_of(received, kinds)
+        self._patterns = _pattern_check(declared_info)
+        if self._patterns is not None:
+            self._decode_backtracking = _decoder_of(received, kinds, is_call=True)
+            kinds = {name: _without_slow_patterns(kind) for name, kind in kinds.items()}
+        self._decode = _decoder_of(received, kinds, is_call=True)
+        #: A caller may pass a dict, or another version's class, for a model.
+        self._decode_own = _decoder_of(received, kinds, is_call=False) if self._has_models else self._decode
+
+        #: Whether msgspec's constructor would accept arguments that Python rejects.
+        self._needs_binding = any(one.kind is not _Parameter.POSITIONAL_OR_KEYWORD for one in parameters)
+        sent = {name: _or_int(kind.exact) if float in kind.exact else kind for name, kind in kinds.items()}
+        if self._needs_binding:
+            fields = [(name, kind.annotation) for name, kind in sent.items()]
+        else:
+            fields = [_with_default(one, sent[one.name].annotation) for one in parameters]
+        self._call = msgspec.defstruct("Call", fields)
+
+        self._info = _info_of(self._call, sent)
+        self._lossless = LosslessEncoder(self._call, self._info, sent.values())
+        self._is_complete = CompletenessCheck(self._info).is_complete
+
+    # ---- on the caller -----------------------------------------------------------------------------------------------
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Encodes the arguments of a call. Raises if they do not match the parameters."""
+        if self._needs_binding:
+            bound = self._signature.bind(None, *arguments, **named)
+            bound.apply_defaults()
+            call = self._call(*list(bound.arguments.values())[1:])
+        else:
+            call = self._call(*arguments, **named)
+
+        if not self._all_scalars:
+            data = self._lossless.encode(call) or self._convert(call)
+            if self._patterns is not None:
+                self._check_sent_patterns(self._patterns, data)
+            return data
+        data = self._encode(call)
+        self._decode(data)
+        return data
+
+    def _check_sent_patterns(self, patterns: PatternCheck, data: bytes) -> None:
+        is_in_older_command = 0 < RUNNING.format < LINEAR_PATTERN_FORMAT  # which calls an object without a node
+        if not is_in_older_command:
+            patterns.check(data)
+        elif not patterns.passes_with_re(data):
+            self._decode_backtracking(data)
+
+    def _convert(self, call: Any) -> bytes:
+        """Converts the arguments to their declared types. Raises if one of them would lose data."""
+        # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require them.
+        data = (
+            self._encode(ordered(call, offsets=True, models=self._has_models))
+            if self._has_unassigned
+            else self._encode_with_offsets(call)
+        )
+        read = self._decode_own(data)
+
+        compared = list(zip(self._kinds.values(), _values_of(call), _values_of(read)))
+        if all(kind.scalar or identical(value, decoded) for kind, value, decoded in compared):
+            return data
+
+        for name, (kind, value, decoded) in zip(self._kinds, compared):
+            if lost := loss(value, decoded):
+                raise TypeError(f"{name} contains {lost}{_HOOK_ADVICE if kind.hooks else ''}")
+        return self._encode(ordered(read, offsets=True, models=self._has_models)) if self.is_ambiguous else data
+
+    def _encode_with_offsets(self, call: Any) -> bytes:
+        return self._encode(
+            ordered(call, offsets=True, models=self._has_models) if self._has_dates and has_offsets(call) else call
+        )
+
+    # ---- on the nodes ------------------------------------------------------------------------------------------------
+
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Decodes the arguments without the checks of `read`, for an estimate."""
+        return _values_of(self._decode(data))
+
+    def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
+        """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
+        read = self._decode(data) if self._patterns is None else self._decode_with_patterns(data, state)
+        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode(read)):
+            return _values_of(read)
+        if not is_exact(state):
+            return _values_of(self._checked_in_format_1(data, read))
+
+        values = _values_of(read)
+        if self._keeps_shape and self._is_complete(data):
+            return values
+        if self._lossless.accepts(self._call(*values)):
+            compare_shapes(data, self._encode(read))
+        else:
+            check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
+        return values
+
+    def _decode_with_patterns(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> Any:
+        assert self._patterns is not None
+        if state.__dict__[RESERVED_ATTRIBUTE]._running_format() < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
+            # Callers do not know the format, and send valid strings that `re` would never finish with.
+            return self._decode(data) if self._patterns.passes_with_re(data) else self._decode_backtracking(data)
+
+        read = self._decode(data)
+        self._patterns.check(data)
+        return read
+
+    @cached_property
+    def _keeps_shape(self) -> bool:
+        return keeps_shape(self._info)
+
+    def _checked_in_format_1(self, data: bytes | memoryview | msgspec.Raw, read: Any) -> Any:
+        again = self._encode(read)
+        check_shape(data, read, again)
+        return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+
+
+def _accepts_slots(state: Any) -> bool:
+    """Whether a dataclass may mix slots and a `__dict__`. Older entries must replay as refused."""
+    return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= MIXED_SLOTS_FORMAT or RUNNING.asks)
+
+
+def _pattern_check(info: seen.Type) -> PatternCheck | None:
+    strings = slow_patterns_in(info)
+    if not strings:
+        return None
+
+    return PatternCheck(info, strings) or None
+
+
+def _without_slow_patterns(kind: Kind) -> Kind:
+    return kind._replace(info=without_patterns(kind.info, slow_patterns_in(kind.info)))
+
+
+def _info_of(cls: type[Any], kinds: Mapping[str, Kind]) -> seen.StructType:
+    fields = tuple(seen.Field(name, name, kind.info) for name, kind in kinds.items())
+    return seen.StructType(cls, fields, forbid_unknown_fields=cls.__struct_config__.forbid_unknown_fields)
+
+
+def _decoder_of(cls: type[Any], kinds: Mapping[str, Kind], is_call: bool) -> Callable[[Any], Any]:
+    decode = decoder(cls, _info_of(cls, kinds), is_call=is_call)
+    return partial(_decode_with_json, decode) if any(kind.json for kind in kinds.values()) else decode
+
+
+@cache
+def _or_int(scalars: frozenset[type]) -> Kind:
+    """An int for a `float` parameter is sent as it is, and the nodes convert it."""
+    return analyze_type(Union[tuple(scalars | {int})])  # noqa: UP007  (the members are only known at run time)
+
+
+def _decode_with_json(decode: Callable[[Any], Any], data: Any) -> Any:
+    check_argument_depth(msgpack.decode(data, type=dict))
+    return decode(data)
+
+
+def _with_default(parameter: inspect.Parameter, annotation: Any) -> Any:
+    if parameter.default is _Parameter.empty:
+        return parameter.name, annotation
+    default = parameter.default
+    return parameter.name, annotation, msgspec.field(default_factory=lambda: default)

@@ -1,0 +1,366 @@
+"""The signature of a command or query in one class version: it encodes calls, runs them, and decodes their results."""
+
+import copy
+import dataclasses
+import functools
+import inspect
+import traceback
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+from msgspec import msgpack
+
+from ..._context.moment import RUNNING
+from ..._errors import OTHER_RELEASE, InvalidArgument, Refused
+from ..._util import introspect
+from ..._util.blame import blame
+from ..._values.codec.coders import decoder, encoder
+from ..._values.codec.result_encoder import ResultEncoder
+from ..._values.codec.value_codec import Codec
+from ..._values.types.added_values import AddedValue, find_value
+from ..._values.types.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
+from ..._values.types.annotations import Kind, OlderKinds, analyze_type
+from .arguments import ArgumentCodec, Arguments
+from .query_check import QueryCheck
+
+_encode: Final = msgpack.Encoder().encode
+_NONE: Final = _encode(None)
+_Parameter: Final = inspect.Parameter
+_SUPPORTED_PARAMETER_KINDS: Final = (
+    _Parameter.POSITIONAL_ONLY,
+    _Parameter.POSITIONAL_OR_KEYWORD,
+    _Parameter.KEYWORD_ONLY,
+)
+
+
+class ArgumentsOutOfMemory(MemoryError):
+    """The arguments of a command could not be decoded, so it has not run. The original error is its cause."""
+
+    def __init__(self, signature: Signature) -> None:
+        super().__init__()
+        self.signature = signature
+
+
+@dataclasses.dataclass(frozen=True, slots=True, eq=False, repr=False)
+class Signature:
+    """An immutable signature. `declare` builds that of the newest version, and `at` derives the others from it."""
+
+    where: str
+    #: The name in the log of the class that has the method.
+    class_name: str
+    function: Callable[..., Any]
+    #: Whether the command is accepted above the state quota, or a function that decides it for each call.
+    frees_space: bool | Callable[..., object]
+    #: The parameters and their type information, by name.
+    parameters: Mapping[str, inspect.Parameter]
+    kinds: Mapping[str, Kind]
+    result_kind: Kind
+    #: Decodes a result.
+    result: Callable[[Any], Any]
+    #: Tests whether an encoded result certainly has all the declared fields, and no others.
+    is_complete_result: Callable[[Any], bool]
+    #: The arguments, and the record fields within them, that are marked with `Since`, oldest first.
+    additions: tuple[Addition, ...]
+    #: The enum members and `Literal` values in the arguments that are marked, newest first.
+    added_values: tuple[AddedValue, ...]
+    #: The versions that added something to the arguments or the result.
+    marks: frozenset[int]
+    _arguments: Arguments
+    _answer: Callable[..., bytes]
+    _may_return_none: bool
+    _query_check: QueryCheck
+    #: For a derived signature: the declared one, the class version if it is older, and the defaults added to each call.
+    _origin: Signature | None = None
+    _version: int | None = None
+    _defaults: tuple[Default, ...] = ()
+
+    @classmethod
+    def declare(
+        cls,
+        where: str,
+        class_name: str,
+        function: Callable[..., Any],
+        hints: Mapping[str, Any],
+        frees_space: bool | Callable[..., object],
+    ) -> Signature:
+        """Inspects a method. Raises `TypeError` if it cannot be called remotely."""
+        signature = introspect.signature(function)
+        _, *parameters = signature.parameters.values()
+        _check_method(where, function, parameters, hints)
+        markers = {one.name: split_marker(hints[one.name]) for one in parameters}
+        kinds = {
+            name: analyze_type_of(f"{where}: {name}", annotation, is_argument=True)
+            for name, (annotation, _) in markers.items()
+        }
+        for one in parameters:
+            if one.default is not _Parameter.empty:
+                _check_default(f"{where}: {one}", one.default, kinds[one.name])
+        result = analyze_type_of(f"{where}: return type", hints["return"])
+        additions: list[Addition] = []
+        for one in parameters:
+            annotation, marker = markers[one.name]
+            if marker is None:
+                additions += [inner.below(("key", one.name)) for inner in kinds[one.name].additions]
+            else:
+                factory = None if one.default is one.empty else functools.partial(copy.copy, one.default)
+                inner = kinds[one.name].additions
+                additions += added(f"{where}({one.name})", one.name, marker.version, annotation, factory, inner)
+        values = [
+            one._replace(path=(("key", name), *one.path)) for name, kind in kinds.items() for one in kind.added_values
+        ]
+        result_codec = Codec(result)
+        return cls(
+            where=where,
+            class_name=class_name,
+            function=function,
+            frees_space=frees_space,
+            parameters=frozendict({one.name: one for one in parameters}),
+            kinds=frozendict(kinds),
+            result_kind=result,
+            result=result_codec.read_result,
+            is_complete_result=result_codec.is_complete,
+            additions=tuple(sorted(additions, key=lambda one: one.version)),
+            added_values=tuple(sorted(values, key=lambda one: -one.version)),
+            marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
+            _arguments=ArgumentCodec(signature, kinds),
+            _answer=ResultEncoder(result).encode,
+            _may_return_none=type(None) in result.exact,
+            _query_check=QueryCheck(where),
+        )
+
+    @property
+    def declared(self) -> Signature:
+        """The signature as declared, which all versions of one method have in common."""
+        return self._origin or self
+
+    @property
+    def text(self) -> str:
+        """The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter."""
+        return f"({', '.join(sorted(self._typed_names()))}) -> {self.result_kind.text}"
+
+    @property
+    def note(self) -> bytes:
+        """What a datastore's calls say about the caller's release, in encoded form. Empty for other classes."""
+        return self._arguments.note
+
+    @property
+    def _shown(self) -> str:
+        """The method as shown in messages."""
+        return f"{self.where}({', '.join(self._typed_names())}) -> {self.result_kind.text}"
+
+    def _typed_names(self) -> list[str]:
+        return [f"{name}: {kind.text}" for name, kind in self.kinds.items()]
+
+    # ---- versions ----------------------------------------------------------------------------------------------------
+
+    def at(self, version: int, older: OlderKinds | None = None) -> Signature:
+        """Returns the signature in a class version, without the arguments and record fields that were added later."""
+        declared = self.declared
+        if version >= max(self.marks, default=0):
+            return declared
+
+        older = older or OlderKinds()
+        hidden = [one for one in self.additions if one.version > version]
+        absent = {one.name for one in hidden if not one.default.path}
+        kinds = {name: older.at(kind, version) for name, kind in declared.kinds.items() if name not in absent}
+        result, answer = older.at(declared.result_kind, version), declared._answer
+        return dataclasses.replace(
+            declared,
+            parameters=frozendict({name: declared.parameters[name] for name in kinds}),
+            kinds=frozendict(kinds),
+            result_kind=result,
+            _answer=functools.partial(_older_answer, answer, result.hidden) if result.hidden else answer,
+            _origin=declared,
+            _version=version,
+            _defaults=tuple(one.default for one in hidden),
+        )
+
+    def accepting(self, defaults: Iterable[Default]) -> Signature:
+        """Returns a signature that also runs the calls of older callers, which lack these arguments and fields."""
+        if not (defaults := tuple(defaults)):
+            return self
+        return dataclasses.replace(self, _origin=self.declared, _defaults=(*defaults, *self._defaults))
+
+    def write_oldest(self, arguments: tuple[Any, ...], named: dict[str, Any], version: int) -> tuple[int, bytes]:
+        """Encodes a call in the oldest version, from `version` on, that can express it. Returns that version too."""
+        data = self.declared.write(arguments, named)
+        while True:
+            # A later version may be active, in which a model's field that is set to its default must arrive as set.
+            older = self._in_version(data, version, only_unset=True)
+            if isinstance(older, bytes):
+                return version, older
+            version = older.version
+
+    def _in_version(self, data: bytes, version: int, only_unset: bool = False) -> bytes | Addition | AddedValue:
+        """Returns the arguments as a version encodes them, or else a later addition that they use."""
+        if version >= max(self.marks, default=0):
+            return data
+        later = [one for one in self.additions if one.version > version]
+        try:
+            data = strip(data, later, only_defaults=True, only_unset=only_unset)
+        except NotDefault as error:
+            return error.addition
+        found = self._later_value(data, version)
+        return data if found is None else found[0]
+
+    def _later_value(self, data: Any, version: int) -> tuple[AddedValue, str] | None:
+        return find_value(data, [one for one in self.added_values if one.version > version])
+
+    # ---- calls -------------------------------------------------------------------------------------------------------
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Encodes the arguments of a call. Raises `InvalidArgument` for invalid ones, and `Refused` for ones that need a
+        later version, before anything is sent.
+        """
+        if self._version is not None:
+            return self._write_older(arguments, named, self._version)
+        try:
+            return self._arguments.write(arguments, named)
+        except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            hint = ""
+            if "timeout" in named and "timeout" not in self.kinds:
+                hint = f"; to set a timeout, write within({named['timeout']!r}).call(…)"
+            raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
+
+    def _write_older(self, arguments: tuple[Any, ...], named: dict[str, Any], active: int) -> bytes:
+        older = self._in_version(self.declared.write(arguments, named), active)
+        if isinstance(older, bytes):
+            return older
+        advice = "leave it at its default" if isinstance(older, Addition) else "pass another value"
+        raise Refused(
+            f"{self.where}: {older.name} was added in version {older.version}, but version {active} is active; "
+            f"{advice}, or run `raftify_cli version set ADDR {active + 1}` once every member has the new code",
+            code="raftify.version",
+            data={"version": active},
+        ).of_the_library()
+
+    def values(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Decodes the arguments of a call. Raises `ValueError` if the codec accepts several encodings of them."""
+        if self._arguments.is_ambiguous:
+            raise ValueError(f"the arguments of {self.where} have more than one possible encoding")
+        return self._arguments.read(data, None)
+
+    def peek(self, data: msgspec.Raw) -> tuple[Any, ...]:
+        """Decodes the arguments of a call for an estimate. Raises the decoder's exceptions."""
+        return self._arguments.peek(data)
+
+    @staticmethod
+    def is_running() -> bool:
+        """Returns whether this thread is within `run`. It searches the stack, so that commands pay nothing for it."""
+        return any(frame.f_code is Signature.run.__code__ for frame, _ in traceback.walk_stack(inspect.currentframe()))
+
+    def run(
+        self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
+    ) -> bytes:
+        """Runs the method on a node and returns its encoded result. `ended` is called after the method returns and
+        before the result is encoded.
+        """
+        try:
+            if self._version is not None and (found := self._later_value(data, self._version)):
+                raise ValueError(found[1])
+            if self._defaults:
+                data = fill(data, self._defaults, self._version)
+            arguments = self._arguments.read(data, state)
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise wrong_call(f"{self._shown}: {error}") from None
+        except MemoryError as error:
+            if RUNNING.asks:
+                raise
+            raise ArgumentsOutOfMemory(self) from error
+        if named := self._arguments.keyword_only:
+            split = len(arguments) - len(named)
+            value = self.function(state, *arguments[:split], **dict(zip(named, arguments[split:])))
+        else:
+            value = self.function(state, *arguments)
+        if ended is not None:
+            ended()
+        if value is None and self._may_return_none:
+            return _NONE
+        try:
+            return self._answer(value, state)
+        except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+            # A command's text is its outcome, so it must not change.
+            subject = f"{self.where} is a query, and its" if RUNNING.asks else f"{self.where} was applied, but its"
+            if RUNNING.changes is not None:
+                subject = f"{self.where} was undone, because its"
+            text = f"{subject} return value ({type(value).__name__}) does not match its return annotation: {error}"
+            raise blame(self.where, TypeError(text)) from None
+
+    def test(self, condition: Callable[..., object], state: object, data: bytes | msgspec.Raw) -> bool:
+        """Calls `condition` in place of the method, with the same arguments."""
+        probe = dataclasses.replace(self, function=condition, _answer=lambda value, _: b"true" if value else b"")
+        return probe.run(state, data) == b"true"
+
+    def ask(
+        self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None
+    ) -> bytes:
+        """Runs the method as a query."""
+        if self._query_check.calls_left > 0:
+            return self._query_check.run(state, functools.partial(self.run, state, data, ended))
+        return self.run(state, data, ended)
+
+
+def _older_answer(answer: Callable[..., bytes], hidden: Iterable[Addition], value: Any, state: Any) -> bytes:
+    """Encodes a result without the fields that the active version lacks."""
+    drafts, RUNNING.drafts = RUNNING.drafts, None  # the result is compared with its decoded copy, which has no drafts
+    try:
+        return strip(answer(value, state), hidden)
+    finally:
+        RUNNING.drafts = drafts
+
+
+def _check_method(
+    where: str, function: Callable[..., Any], parameters: list[inspect.Parameter], hints: Mapping[str, Any]
+) -> None:
+    if (
+        inspect.iscoroutinefunction(function)
+        or inspect.isasyncgenfunction(function)
+        or inspect.isgeneratorfunction(function)
+    ):
+        raise TypeError(
+            f"{where} must not be {'a generator' if inspect.isgeneratorfunction(function) else 'async'}, because "
+            "other calls could see a partly updated state; make it a regular method, and await any I/O before or "
+            "after the call"
+        )
+    for one in parameters:
+        if one.kind not in _SUPPORTED_PARAMETER_KINDS:
+            raise TypeError(
+                f"{where}: {one} is not supported, because arguments are sent by name; declare each parameter, or "
+                "accept a list or a dict"
+            )
+        if one.name not in hints:
+            raise TypeError(f"{where}: {one.name} needs a type annotation, which determines how it is serialized")
+    if "return" not in hints:
+        raise TypeError(f"{where}: a return annotation is required; write `-> None` if the method returns nothing")
+
+
+def _check_default(where: str, default: object, kind: Kind) -> None:
+    """Raises `TypeError` if a default does not match its parameter's type, because the first call that omits the
+    argument would fail.
+    """
+    try:
+        decoder(kind.annotation, kind.info, is_call=True)(encoder(models=kind.models)(default))
+    except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
+        raise TypeError(f"{where}: the default value does not match the annotation: {error}") from None
+
+
+def analyze_type_of(where: str, annotation: Any, *, is_argument: bool = False) -> Kind:
+    try:
+        return analyze_type(annotation, is_argument=is_argument)
+    except TypeError as error:
+        raise TypeError(f"{where}: {error}") from None
+
+
+def wrong_call(text: str) -> Refused:
+    """Returns the refusal of a call that is malformed, or that does not match the class."""
+    return Refused(text, code="raftify.wrong_call")
+
+
+def other_release(where: str, reason: str) -> Refused:
+    """Returns the refusal of a datastore's call that does not fit this node's release. `reason` starts with a verb."""
+    text = (
+        f"{where} was not run, because the node's release {reason}; change the call, or retry it once the caller and "
+        "the nodes run the same release"
+    )
+    return Refused(text, code=OTHER_RELEASE).of_the_library()

@@ -1,0 +1,106 @@
+"""Presents a datastore's contents to admins."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec import msgpack
+
+from ..._classes.admin_calls import ClassKind, FieldInfo, IndexInfo
+from ..._classes.definition.interface import Interface
+from ..._classes.definition.signature import wrong_call
+from ..._machine.admin_source import MAX_FIELD_BYTES, StoredTable, field_too_large
+from ..._tables.index_markers import quoted
+from ..._values.types.stored_types import NONE, Member
+from ..indexes.index_entries import IndexEntries, TableIndexes
+from ..indexes.sort_keys import ENCODED_NONE
+from ..releases.merging import as_recorded
+from ..releases.retired import with_class_names
+from ..rows.row_type import RowType
+from ..state.binding import Binding
+from ..state.schema import flattened, members_of, own_schema
+from .schema_check import InvalidValue, ValueCheck
+
+
+class DatastoreSource:
+    """It includes what this release has added, and will record in its first entry as the leader."""
+
+    kind: ClassKind = "datastore"
+
+    def __init__(self, interface: Interface, binding: Binding) -> None:
+        self._interface = interface
+        self._binding = binding
+        self.retired: list[str] = sorted(interface.cls.__raftify_retired__)
+        self._fields = {field.name: field for field in as_recorded(binding.schema).fields}
+        self.is_table = {name: field.is_table for name, field in self._fields.items()}
+
+    def describe(self, name: str) -> FieldInfo:
+        (field,) = with_class_names([self._fields[name]], own_schema(self._interface.cls).schema.fields)
+        if not field.is_table:
+            return FieldInfo(name, field.type, False, size=len(self._binding.encoded_fields()[name]))
+
+        rows, _ = self._binding.table(name)
+        indexes = [
+            IndexInfo(list(fields), index.types, index.entries.definition.is_unique)
+            for fields, index in self._indexes(name).items()
+        ]
+        return FieldInfo(name, field.type, True, len(rows), int(rows.size), indexes)
+
+    def table(self, name: str) -> StoredTable:
+        rows, _ = self._binding.table(name)
+        return StoredTable(rows, indexes=self._indexes(name))
+
+    def _indexes(self, name: str) -> dict[tuple[str, ...], _Index]:
+        rows, declared = self._binding.table(name)
+        if not (isinstance(declared, RowType) and isinstance(rows.observer, TableIndexes)):
+            return {}
+
+        return {
+            fields: _Index(entries, [_field_type(declared, one) for one in fields])
+            for fields, entries in rows.observer.by_fields.items()
+        }
+
+    def value(self, name: str) -> bytes:
+        data = self._binding.encoded_fields()[name]
+        if len(data) > MAX_FIELD_BYTES:
+            raise field_too_large(f"{self._interface.name}.{name}")
+        return data
+
+
+class _Index(NamedTuple):
+    entries: IndexEntries
+    #: The types of its fields in this release, which alone the index can order.
+    types: list[list[Member]]
+
+    @property
+    def failure(self) -> str | None:
+        failures = self.entries.failures
+        return str(failures[min(failures)]) if failures else None
+
+    def scan(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        return self.entries.scan(low, high, reverse)
+
+    def encode_bound(self, where: str, values: tuple[bytes, ...]) -> bytes:
+        fields, reader = self.entries.definition.fields, self.entries.definition.reader
+        if len(values) > len(fields):
+            raise wrong_call(f"a bound has {len(values)} values, but the index of {where} has only {quoted(fields)}")
+
+        encoded = b""
+        for name, members, codec, value in zip(fields, self.types, reader.codecs, values):
+            try:
+                stored = msgpack.decode(ValueCheck(f"a bound for {name}", _with_none(members)).checked(value))
+            except InvalidValue as error:
+                raise wrong_call(str(error)) from None
+            encoded += ENCODED_NONE if stored is None else codec.encode_stored(stored)
+        return encoded
+
+
+def _with_none(members: list[Member]) -> list[Member]:
+    """An index has None for a row that is None or lacks the field."""
+    return members if Member(NONE) in members else [*members, Member(NONE)]
+
+
+def _field_type(declared: RowType, name: str) -> list[Member]:
+    """Returns the types that a field has in any record of a row."""
+    fields = [field for record in flattened(declared.row.info) for field in getattr(record, "fields", ())]
+    members = [member for field in fields if field.name == name for member in members_of(field.type)]
+    return [member for number, member in enumerate(members) if member not in members[:number]]

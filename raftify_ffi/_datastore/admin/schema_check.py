@@ -1,0 +1,299 @@
+"""Checks encoded keys and rows against a schema, without the application's classes.
+
+MessagePack has several spellings of most values, but indexes and the conversions between releases compare bytes. So a
+check returns the value as a command would have encoded it, apart from the order of fields and of a set's items.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from datetime import datetime, time
+from itertools import cycle
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, msgpack
+
+from ..._tables.keys import key_codec_for_text
+from ..._util.canonical import encode, ordered
+from ..._util.models import UNSET_KEY
+from ..._values.codec.zones import decode_with_zones, with_named_zone
+from ..._values.types.additions import map_as_array
+from ..._values.types.json_type import Json
+from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member, type_text
+from ..._values.types.type_text import SCALARS
+
+#: What decoding raises for arbitrary bytes. The name of a time zone is looked up as a file.
+_DECODING_ERRORS: Final = (
+    ArithmeticError,
+    LookupError,
+    OSError,
+    RecursionError,
+    TypeError,
+    ValueError,
+    msgspec.MsgspecError,
+)
+_MAX_TYPE_CHARS: Final = 200
+
+#: What an encoded value is, by its first byte.
+_CATEGORIES: Final = {
+    0xC0: "None",
+    **dict.fromkeys([0xC2, 0xC3], "bool"),
+    **dict.fromkeys([*range(0x80), *range(0xCC, 0xD4), *range(0xE0, 0x100)], "int"),
+    **dict.fromkeys([0xCA, 0xCB], "float"),
+    **dict.fromkeys([*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB], "str"),
+    **dict.fromkeys([0xC4, 0xC5, 0xC6], "bytes"),
+    **dict.fromkeys([*range(0x90, 0xA0), 0xDC, 0xDD], "array"),
+    **dict.fromkeys([*range(0x80, 0x90), 0xDE, 0xDF], "map"),
+    **dict.fromkeys([0xC7, 0xC8, 0xC9, *range(0xD4, 0xD9)], "extension"),
+}
+_JSON_CATEGORIES: Final = (NONE, "bool", "int", "float", "str", "array", "map")
+_DIGITS: Final = re.compile(r"-?[1-9][0-9]*")
+
+_read_raw: Final = msgpack.Decoder(Raw).decode
+_read_array: Final = msgpack.Decoder(list[Raw]).decode
+_read_map: Final = msgpack.Decoder(dict[str, Raw]).decode
+_read_names: Final = msgpack.Decoder(list[str]).decode
+_read_json: Final = msgpack.Decoder(Json).decode
+_read_digits: Final = msgpack.Decoder(int, strict=False).decode
+
+_Convert = Callable[[bytes], bytes]
+
+
+class InvalidValue(Exception):
+    """The text names the place within the row, and the reason."""
+
+
+class _OtherMember(Exception):
+    """The value may belong to another member of its union."""
+
+
+class KeyCheck:
+    def __init__(self, where: str, members: list[Member]) -> None:
+        self._where = where
+        self._text = type_text(members)
+        self._codec = key_codec_for_text(self._text)
+
+    def check(self, data: bytes) -> None:
+        """Raises `InvalidValue` unless this is the one encoding of a key."""
+        try:
+            key = self._codec.decode(data)
+            is_valid = self._codec.encode(key) == data
+            if is_valid and self._codec.check is not None:
+                self._codec.check(key, None)
+        except _DECODING_ERRORS:
+            is_valid = False
+        if not is_valid:
+            raise InvalidValue(f"a key of {self._where} must be {self._text:.{_MAX_TYPE_CHARS}}")
+
+
+class ValueCheck:
+    """The type at one place in a row. Its methods raise `InvalidValue`."""
+
+    def __init__(self, where: str, members: list[Member]) -> None:
+        self._where = where
+        self._members = members
+        #: What may accept a value, by its category. An exact match comes first.
+        self._converters: dict[str, list[_Convert]] = {}
+        self._records: list[_RecordCheck] = []
+
+        for member in members:
+            self._add_member(member)
+        kinds = {member.kind for member in members}
+        if "int" in kinds:
+            self._add(["str"], _large_int)
+        if "float" in kinds:
+            self._add(["int"], _scalar_converter(float))
+
+    def _add(self, categories: Iterable[str], convert: _Convert) -> None:
+        for category in categories:
+            self._converters.setdefault(category, []).append(convert)
+
+    def _add_member(self, member: Member) -> None:
+        kind = member.kind
+        if kind == RECORD:
+            self._records.append(record := _RecordCheck(self._where, member))
+            self._add([record.category], record.convert)
+        elif kind == VALUES:
+            self._add(_JSON_CATEGORIES, _choice_converter(member.values))
+        elif kind == "Json":
+            self._add(_JSON_CATEGORIES, _json)
+        elif kind in SCALARS:
+            self._add([kind if kind in _CATEGORIES.values() else "str"], _scalar_converter(SCALARS[kind]))
+            if SCALARS[kind] in (datetime, time):
+                self._add(["extension"], _extension_converter(SCALARS[kind]))
+        else:
+            container = _ContainerCheck(self._where, member)
+            self._add(["map" if kind == "dict" else "array"], container.convert)
+
+    def checked(self, data: bytes) -> bytes:
+        """Returns the value as it is to be stored."""
+        try:
+            is_whole = len(_read_raw(data)) == len(data)
+        except _DECODING_ERRORS:
+            is_whole = False
+        if not is_whole:
+            raise InvalidValue(f"{self._where} is not one MessagePack value")
+        return self.convert(data)
+
+    def convert(self, data: bytes) -> bytes:
+        """Like `checked`, for a part of a value that is known to be MessagePack."""
+        category = _CATEGORIES[data[0]]
+        reason = "" if category in self._converters else f", not {category}"
+        for convert in self._converters.get(category, ()):
+            try:
+                return convert(data)
+            except _OtherMember:
+                pass
+            except _DECODING_ERRORS as error:
+                reason = f": {error}"
+        raise InvalidValue(f"{self._where} must be {type_text(self._members):.{_MAX_TYPE_CHARS}}{reason}")
+
+    def merged(self, stored: bytes, fields: dict[str, bytes]) -> bytes:
+        """Replaces some fields of a stored record. All others keep their bytes."""
+        for record in self._records:
+            if record.category == _CATEGORIES[stored[0]] and (values := record.read(stored)) is not None:
+                return record.merged(values, fields)
+        raise InvalidValue(f"this value of {self._where} has no named fields")
+
+
+class _ContainerCheck:
+    def __init__(self, where: str, member: Member) -> None:
+        self._kind = member.kind
+        self._parts = [ValueCheck(f"{where}[…]", item) for item in member.items]
+
+    def convert(self, data: bytes) -> bytes:
+        items = map_as_array(data)[1] if self._kind == "dict" else _read_array(data)
+        if self._kind == "tuple" and len(items) != len(self._parts):
+            raise ValueError(f"it has {len(items)} items")
+        parts = [part.convert(bytes(item)) for part, item in zip(cycle(self._parts), items)]
+
+        if self._kind == "dict":
+            return b"".join([_map_header(len(parts) // 2), *parts])
+        return encode(list(map(Raw, parts)))
+
+
+class _RecordCheck:
+    def __init__(self, where: str, member: Member) -> None:
+        self._where = where
+        self._member = member
+        self.category = "array" if member.is_array else "map"
+        self._fields = {field.name: ValueCheck(f"{where}.{field.name}", field.type) for field in member.fields}
+        self._required = [field.name for field in member.fields if _is_required(field)]
+
+    def convert(self, data: bytes) -> bytes:
+        values = self.read(data)
+        if values is None:
+            raise _OtherMember
+
+        unset = self._take_unset(values)
+        values = {name: self._field(name).convert(value) for name, value in values.items()}
+        for name in self._required:
+            if name not in values:
+                raise InvalidValue(f"{self._where}.{name} is missing, and has no constant default")
+        return self._write(values, unset)
+
+    def merged(self, values: dict[str, bytes], fields: dict[str, bytes]) -> bytes:
+        unset = self._take_unset(values) - fields.keys()
+        values |= {name: self._field(name).checked(value) for name, value in fields.items()}
+        return self._write(values, unset)
+
+    def read(self, data: bytes) -> dict[str, bytes] | None:
+        """Returns the encoded fields, or None if the record has another tag."""
+        tag_field, tag = self._member.tag or (None, None)
+        if self._member.is_array:
+            items = _read_array(data)
+            found = items.pop(0) if items and tag_field is not None else None
+            values = dict(zip(self._fields, items))
+        else:
+            values = _read_map(data)
+            found = None if tag_field is None else values.pop(tag_field, None)
+            items = []
+
+        if tag_field is not None and (found is None or encode(msgpack.decode(found)) != encode(tag)):
+            return None
+        if len(items) > len(self._fields):
+            raise InvalidValue(f"{self._where} has {len(items)} items, but only {len(self._fields)} fields")
+        return {name: bytes(value) for name, value in values.items()}
+
+    def _field(self, name: str) -> ValueCheck:
+        if name not in self._fields:
+            raise InvalidValue(f"{self._where} has no field {name!r:.100} (it has: {', '.join(self._fields)})")
+        return self._fields[name]
+
+    def _take_unset(self, values: dict[str, bytes]) -> set[str]:
+        """Removes and returns the names that are not in a model's `model_fields_set`."""
+        if not self._member.is_model or UNSET_KEY not in values:
+            return set()
+        names = _read_names(values.pop(UNSET_KEY))
+        for name in names:
+            self._field(name)
+        return set(names)
+
+    def _write(self, values: dict[str, bytes], unset: set[str]) -> bytes:
+        member = self._member
+        if member.is_array:
+            length = max((number + 1 for number, name in enumerate(self._fields) if name in values), default=0)
+            items = [Raw(values.get(field.name) or field.default or b"") for field in member.fields[:length]]
+            return encode(items if member.tag is None else [member.tag[1], *items])
+
+        fields: dict[str, Any] = {} if member.tag is None else dict([member.tag])
+        fields |= {name: Raw(value) for name, value in values.items()}
+        if unset:
+            fields[UNSET_KEY] = sorted(unset)
+        return encode(fields)
+
+
+def _is_required(field: Field) -> bool:
+    return field.default is None and not field.is_optional
+
+
+def _map_header(length: int) -> bytes:
+    if length < 16:
+        return bytes((0x80 + length,))
+    return b"\xde" + length.to_bytes(2, "big") if length < 1 << 16 else b"\xdf" + length.to_bytes(4, "big")
+
+
+# ---- values without parts --------------------------------------------------------------------------------------------
+
+
+def _stored(value: Any) -> bytes:
+    return encode(ordered(value, digits=True, offsets=True, times=with_named_zone))
+
+
+def _scalar_converter(cls: Any) -> _Convert:
+    decode = msgpack.Decoder(cls).decode
+    write: Callable[[Any], bytes] = _stored if cls is datetime else encode
+    return lambda data: write(decode(data))
+
+
+def _extension_converter(cls: type[Any]) -> _Convert:
+    def convert(data: bytes) -> bytes:
+        value = decode_with_zones(data)
+        if type(value) is not cls:
+            raise _OtherMember
+        return _stored(value)
+
+    return convert
+
+
+def _choice_converter(values: list[Any]) -> _Convert:
+    choices = set(map(_stored, values))
+
+    def convert(data: bytes) -> bytes:
+        if (choice := encode(msgpack.decode(data))) not in choices:
+            raise _OtherMember
+        return choice
+
+    return convert
+
+
+def _large_int(data: bytes) -> bytes:
+    """Only an int beyond 64 bits is stored as text."""
+    text = msgpack.decode(data)
+    if not _DIGITS.fullmatch(text) or (stored := _stored(_read_digits(data))) != encode(text):
+        raise _OtherMember
+    return stored
+
+
+def _json(data: bytes) -> bytes:
+    return encode(_read_json(data))

@@ -1,0 +1,169 @@
+"""Lets a caller and a node with different releases of a datastore call each other (S54, datastores).
+
+A call or a result that has exactly the reader's types takes the ordinary decoder. Any other is converted first.
+"""
+
+import dataclasses
+import enum
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, msgpack
+
+from ..._classes.definition.methods import Command, Method
+from ..._classes.definition.replicated import layout_of
+from ..._classes.definition.signature import Signature, other_release
+from ..._errors import OTHER_RELEASE, RaftError, Refused, ResultLost
+from ..._model.call_format import NOTE_KEY
+from ..._values.codec.compare import loss
+from ..._values.codec.row_codec import unconstrained_decoder
+from ..._values.codec.value_codec import Codec
+from ..._values.types.type_info import all_types, constraints
+from ..rows.encoders import DatastoreResultEncoder
+from .call_conversion import ArgumentConversion, Mismatch, ResultConversion
+from .call_notes import CallerNote, note_of
+from .call_shapes import RESULT_PLACE, Shape, shape_of, shape_of_arguments
+
+_DECODING_ERRORS: Final = (ValueError, msgspec.MsgspecError)
+_encode: Final = msgpack.Encoder().encode
+_read_map: Final = msgpack.Decoder(dict[str, Raw]).decode
+_read_note: Final = msgpack.Decoder(CallerNote).decode
+
+
+def across_releases(signature: Signature, method: Method[Any, Any, Any]) -> Signature:
+    """Returns a signature that accepts the calls and results of other releases."""
+    result = _Result(signature, method)
+    arguments = _Arguments(signature, result.shape)
+    return dataclasses.replace(signature, _arguments=arguments, result=result.read, _answer=result.write)
+
+
+class _Arguments:
+    """Wraps an `ArgumentCodec`. The caller's note is the first entry in the map of arguments."""
+
+    def __init__(self, signature: Signature, result: Shape) -> None:
+        self._where = signature.where
+        self._exact = signature._arguments
+        self.keyword_only = self._exact.keyword_only
+        self.is_ambiguous = True
+
+        self._shape = shape_of_arguments(signature.parameters, signature.kinds)
+        self._note = note_of(self._shape, result)
+        self.note = _encode(self._note)
+        self._sends_note = self._note != CallerNote()
+        #: How the encoded arguments begin, without the note and with it.
+        self._header = _map_header(len(signature.parameters))
+        self._noted_header = _map_header(len(signature.parameters) + 1) + _encode(NOTE_KEY) + self.note
+        #: Whether the decoder would replace a value that it does not know.
+        self._hides_unknown_values = any(_has_fallback(cls) for one in self._shape.within() for cls in one.enums)
+
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        data = self._exact.write(arguments, named)
+        return self._noted_header + data[len(self._header) :] if self._sends_note else data
+
+    def peek(self, data: Raw) -> tuple[Any, ...]:
+        return self._exact.peek(Raw(self._without_own_note(data)))
+
+    def read(self, data: bytes | memoryview | Raw, state: object) -> tuple[Any, ...]:
+        if not self._hides_unknown_values:
+            try:
+                return self._exact.read(self._without_own_note(data) if self._sends_note else data, state)
+            except _DECODING_ERRORS:
+                pass  # also for the note of another release
+        return self._exact.read(self._converted(data), state)
+
+    def _without_own_note(self, data: bytes | memoryview | Raw) -> bytes | memoryview:
+        view, end = memoryview(data), len(self._noted_header)
+        return self._header + view[end:] if bytes(view[:end]) == self._noted_header else view
+
+    def _converted(self, data: bytes | memoryview | Raw) -> bytes:
+        given = _read_map(data)
+        note = _read_note(given.pop(NOTE_KEY)) if NOTE_KEY in given else CallerNote()
+        for conflict in note.conflicts(self._note):
+            raise other_release(self._where, conflict)
+
+        try:
+            return _encode(ArgumentConversion(note).convert_fields(given, self._shape.records[0]))
+        except Mismatch as mismatch:
+            raise other_release(self._where, str(mismatch)) from None
+
+
+def _map_header(size: int) -> bytes:
+    return bytes([0x80 + size]) if size < 16 else b"\xde" + size.to_bytes(2, "big")
+
+
+def _has_fallback(cls: type[enum.Enum]) -> bool:
+    return any("_missing_" in vars(base) for base in cls.__mro__ if base.__module__ != "enum")
+
+
+class _Result:
+    """Checks no constraints, because a result may have rows that were stored under other ones."""
+
+    def __init__(self, signature: Signature, method: Method[Any, Any, Any]) -> None:
+        self._signature, self._method = signature, method
+        self._read_exact = signature.result
+        self._write_exact = DatastoreResultEncoder(signature.result_kind).encode
+        self.shape = shape_of(RESULT_PLACE, signature.result_kind.info)
+
+        fields = [one for shape in self.shape.within() for record in shape.records for one in record.fields.values()]
+        #: Whether the decoder would fill in a missing field, even from a factory.
+        self._hides_missing_fields = any(one.make_default is not None for one in fields)
+        self._has_constraints = any(map(constraints, all_types(signature.result_kind.info)))
+
+    def write(self, value: Any, state: object) -> bytes:
+        try:
+            return self._write_exact(value, state)
+        except msgspec.ValidationError:
+            if not self._has_constraints:
+                raise
+            with suppress(TypeError, *_DECODING_ERRORS):
+                decoded = self._read_unconstrained(self._codec.encode(value))
+                if not loss(value, decoded):
+                    return self._codec.encode(decoded)
+            raise
+
+    def read(self, data: bytes) -> Any:
+        if not self._hides_missing_fields or self._signature.is_complete_result(data):
+            try:
+                return self._read_exact(data)
+            except msgspec.ValidationError:
+                pass
+
+        try:
+            return self._read_converted(data)
+        except Mismatch as mismatch:
+            raise self._unreadable(str(mismatch)) from None
+        except msgspec.ValidationError as error:
+            raise self._unreadable(f"cannot decode the result ({error})") from None
+
+    def _read_converted(self, data: bytes) -> Any:
+        converted = ResultConversion(self._stored_classes).convert(Raw(data), self.shape)
+        try:
+            return self._read_exact(converted)
+        except msgspec.ValidationError:
+            if not self._has_constraints:
+                raise
+            return self._read_unconstrained(converted)
+
+    def _unreadable(self, problem: str) -> RaftError:
+        where, reason = self._signature.where, f"the caller's release {problem}"
+        advice = "the caller and the nodes run the same release"
+        if isinstance(self._method, Command):
+            return ResultLost(f"{where} was applied, but {reason}; do not repeat it, and read the data once {advice}")
+        text = f"the result of {where} cannot be read, because {reason}; retry once {advice}"
+        return Refused(text, code=OTHER_RELEASE).of_the_library()
+
+    @cached_property
+    def _codec(self) -> Codec:
+        return Codec(self._signature.result_kind)
+
+    @cached_property
+    def _read_unconstrained(self) -> Callable[[Any], Any]:
+        return unconstrained_decoder(self._signature.where, self._signature.result_kind)
+
+    @cached_property
+    def _stored_classes(self) -> set[type[Any]]:
+        assert self._method.owner is not None
+        return {cls for kind in layout_of(self._method.owner).fields.values() for _, cls in kind.classes}

@@ -1,0 +1,195 @@
+"""Converts the encoded arguments or result of another release to the types of this one.
+
+It validates nothing. Whatever it does not recognize stays as it is, and the decoder then rejects it.
+"""
+
+import reprlib
+from abc import ABC, abstractmethod
+from collections.abc import Container
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec import Raw, msgpack
+
+from ..._util.models import UNSET_KEY
+from ..._values.types.additions import map_as_array
+from .call_notes import CallerNote
+from .call_shapes import Record, RecordField, Shape
+
+_encode: Final = msgpack.Encoder().encode
+_read_map: Final = msgpack.Decoder(dict[str, Raw]).decode
+_read_array: Final = msgpack.Decoder(list[Raw]).decode
+_read_names: Final = msgpack.Decoder(list[str]).decode
+
+#: The first bytes of MessagePack's values.
+_NIL: Final = 0xC0
+_MAPS: Final = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
+_ARRAYS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
+
+
+class Mismatch(Exception):
+    """The data cannot be converted without a loss. The text continues a sentence about the reader's release."""
+
+
+class _Conversion(ABC):
+    """The walk that both directions share. The subclasses decide about each difference."""
+
+    def convert(self, data: Raw, shape: Shape) -> Raw:
+        first = memoryview(data)[0]
+        if shape.takes_anything:
+            return data
+        if first in _MAPS:
+            return self._map(data, shape)
+        if first in _ARRAYS:
+            return self._array(data, shape)
+
+        if first == _NIL and not shape.takes_none:
+            raise Mismatch(f"does not allow None for `{shape.place}`")
+        if shape.values:
+            self._check_choice(msgpack.decode(data), shape)
+        return data
+
+    def _check_choice(self, value: Any, shape: Shape) -> None:
+        is_limited_string = type(value) is str and not shape.takes_strings
+        is_limited_integer = type(value) is int and not shape.takes_integers
+        if (is_limited_string or is_limited_integer) and not self._knows(value, shape):
+            raise _unknown_value(value, shape)
+
+    def _map(self, data: Raw, shape: Shape) -> Raw:
+        if shape.key_and_value is not None:
+            key_shape, value_shape = shape.key_and_value
+            header, entries = map_as_array(bytes(data))
+            entries[::2] = [self.convert(key, key_shape) for key in entries[::2]]
+            entries[1::2] = [self.convert(value, value_shape) for value in entries[1::2]]
+            return Raw(b"".join([header, *entries]))
+
+        records = [record for record in shape.records if not record.is_array]
+        if not records:
+            return data
+        fields = _read_map(data)
+        record = records[0]
+        if record.tag is not None:
+            if record.tag[0] not in fields:
+                return data
+            record = _tagged(records, fields[record.tag[0]], shape)
+        return Raw(_encode(self.convert_fields(fields, record)))
+
+    def _array(self, data: Raw, shape: Shape) -> Raw:
+        items = _read_array(data)
+        if shape.item is not None:
+            return Raw(_encode([self.convert(item, shape.item) for item in items]))
+        if shape.items is not None and len(shape.items) == len(items):
+            return Raw(_encode(list(map(self.convert, items, shape.items))))
+
+        records = [record for record in shape.records if record.is_array]
+        if not records:
+            return data
+        tag = [] if records[0].tag is None else items[:1]
+        record = _tagged(records, tag[0], shape) if tag else records[0]
+        values = items[len(tag) :]
+
+        names = [*record.fields, *self._names_in(record)[len(record.fields) :]]
+        names += map(str, range(len(names), len(values)))
+        return Raw(_encode([*tag, *self.convert_fields(dict(zip(names, values)), record).values()]))
+
+    def convert_fields(self, given: dict[str, Raw], record: Record) -> dict[str, Any]:
+        """Returns the fields in the order of their declaration. It consumes `given`."""
+        converted: dict[str, Any] = {}
+        if record.tag is not None and not record.is_array:
+            converted[record.tag[0]] = given.pop(record.tag[0])
+        unset = set(_read_names(given.pop(UNSET_KEY))) if record.is_model and UNSET_KEY in given else set()
+
+        unknown = [name for name in given if name not in record.fields]
+        for name in unknown:
+            self._drop(record, name, given[name], is_set=record.is_model and name not in unset)
+            unset.discard(name)
+
+        for name, field in record.fields.items():
+            if name in given:
+                converted[name] = self.convert(given[name], field.shape)
+            elif not field.is_optional:
+                converted[name] = Raw(self._fill(record, field, unknown))
+                unset.add(name)
+
+        if record.is_model and unset:
+            converted[UNSET_KEY] = sorted(unset)
+        return converted
+
+    def _names_in(self, record: Record) -> list[str]:
+        """Returns the writer's names for the items of a record that is an array, if they are known."""
+        return []
+
+    @abstractmethod
+    def _knows(self, value: int | str, shape: Shape) -> bool:
+        """Returns whether the value belongs to an enum or a `Literal` of the shape."""
+
+    @abstractmethod
+    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+        """Raises `Mismatch` unless an unknown field may be dropped. `is_set` is about a model's `model_fields_set`."""
+
+    @abstractmethod
+    def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:
+        """Returns the value of a missing field, or raises `Mismatch`. `unknown` are the record's dropped fields."""
+
+
+def _tagged(records: list[Record], data: Raw, shape: Shape) -> Record:
+    tag = msgpack.decode(data)
+    for record in records:
+        if record.tag is not None and record.tag[1] == tag:
+            return record
+    raise _unknown_value(tag, shape)
+
+
+def _unknown_value(value: Any, shape: Shape) -> Mismatch:
+    return Mismatch(f"does not know the value {reprlib.repr(value)} of `{shape.place}`")
+
+
+class ArgumentConversion(_Conversion):
+    """Drops only what holds the caller's own default, and fills in the node's defaults."""
+
+    def __init__(self, note: CallerNote) -> None:
+        self._note = note
+
+    def _names_in(self, record: Record) -> list[str]:
+        return self._note.positions.get(record.place, [])
+
+    def _knows(self, value: int | str, shape: Shape) -> bool:
+        return value in shape.values  # an enum's `_missing_` would replace the caller's value
+
+    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+        # A field that is set to its default may be meant to reset a stored value.
+        if is_set or not self._note.is_default(record.place_of(name), data):
+            what = "field" if record.place else "argument"
+            raise Mismatch(f"does not know the {what} `{record.place_of(name)}`, which the call sets")
+
+    def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:
+        if field.make_default is not None:
+            with suppress(TypeError, ValueError, msgspec.MsgspecError):  # a model's factory may need the other fields
+                return field.encode_default()
+        raise Mismatch(f"requires `{field.shape.place}`, which the call lacks")
+
+
+class ResultConversion(_Conversion):
+    """Drops all unknown fields, and fills in constant defaults. The schema rules out renames in the `stored` classes."""
+
+    def __init__(self, stored: Container[type[Any] | None]) -> None:
+        self._stored = stored
+
+    def _knows(self, value: int | str, shape: Shape) -> bool:
+        for cls in shape.enums:
+            with suppress(ValueError):
+                cls(value)  # its `_missing_` may accept values of later releases
+                return True
+        return value in shape.values
+
+    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+        pass
+
+    def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:
+        if not field.has_constant_default:
+            raise Mismatch(f"requires `{field.shape.place}`, which the result lacks")
+        if unknown and record.cls not in self._stored:
+            renamed = record.place_of(unknown[0])
+            raise Mismatch(f"expects `{field.shape.place}`, which may have been renamed to `{renamed}`")
+        return field.encode_default()

@@ -1,0 +1,176 @@
+"""The types of a method, in the form in which a call or a result from another release is compared with them.
+
+A *place* names a position within a call, such as `order.lines[].count`, or within its result, such as `return.total`.
+"""
+
+import enum
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, Final
+
+import msgspec
+from msgspec import NODEFAULT, msgpack
+from msgspec import inspect as seen
+
+from ..._util.canonical import ordered
+from ..._values.codec.coders import decoder, encoder
+from ..._values.types.annotations import Kind
+from ..._values.types.defaults import is_constant_factory
+from ..._values.types.records import class_of
+from ..._values.types.type_info import ModelType, annotation_of, bare
+
+RESULT_PLACE: Final = "return"
+
+_ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
+_encode: Final = encoder(models=True)
+#: The types that take any integer, and those that take strings. An enum in the same union does not limit those.
+_INTEGER_TYPES: Final = (seen.IntType, seen.FloatType, seen.DecimalType)
+_STRING_TYPES: Final = (
+    seen.StrType,
+    seen.DecimalType,
+    seen.UUIDType,
+    seen.DateTimeType,
+    seen.DateType,
+    seen.TimeType,
+    seen.TimeDeltaType,
+)
+
+
+@dataclass
+class Shape:
+    """A type at one place. A union sets several of the attributes."""
+
+    place: str
+    takes_anything: bool = False
+    takes_none: bool = False
+    takes_integers: bool = False
+    takes_strings: bool = False
+    #: The values of its enums and `Literal`s.
+    values: list[Any] = field(default_factory=list)
+    enums: list[type[enum.Enum]] = field(default_factory=list)
+    #: For a collection, a tuple of fixed length, and a dict.
+    item: Shape | None = None
+    items: list[Shape] | None = None
+    key_and_value: tuple[Shape, Shape] | None = None
+    records: list[Record] = field(default_factory=list)
+
+    def within(self) -> Iterator[Shape]:
+        """Yields this shape and all those within it."""
+        yield self
+        inner = [self.item, *(self.items or ()), *(self.key_and_value or ())]
+        inner += [one.shape for record in self.records for one in record.fields.values()]
+        for shape in filter(None, inner):
+            yield from shape.within()
+
+
+@dataclass
+class Record:
+    """A record, or the arguments of a call."""
+
+    place: str
+    cls: type[Any] | None
+    #: By their encoded names, in the order of their declaration.
+    fields: dict[str, RecordField]
+    tag: tuple[str, Any] | None = None
+    is_array: bool = False
+    is_model: bool = False
+
+    def place_of(self, name: str) -> str:
+        return f"{self.place}.{name}" if self.place else name
+
+
+@dataclass
+class RecordField:
+    shape: Shape
+    info: seen.Type
+    #: Returns its default, if it has one.
+    make_default: Callable[[], Any] | None
+    has_constant_default: bool
+    #: Whether it may be absent, as a key of a `TypedDict` may.
+    is_optional: bool = False
+
+    def encode_default(self) -> bytes:
+        """Runs the application's factory, unless the default is constant."""
+        assert self.make_default is not None
+        return self._constant_default if self.has_constant_default else _canonical(self.make_default())
+
+    @cached_property
+    def _constant_default(self) -> bytes:
+        assert self.make_default is not None
+        return _canonical(self.make_default())
+
+    def spellings_of_default(self) -> list[bytes]:
+        """Returns the encodings that the constant default has in calls: as it is, or converted to the field's type."""
+        assert self.make_default is not None
+        found = []
+        with suppress(*_ENCODING_ERRORS):
+            found.append(self._constant_default)
+            found.append(_encode(self.make_default()))
+            found.append(_canonical(decoder(annotation_of(self.info), self.info)(self._constant_default)))
+        return list(dict.fromkeys(found))
+
+
+def _canonical(value: Any) -> bytes:
+    return msgpack.encode(ordered(value, offsets=True, models=True))
+
+
+def shape_of_arguments(parameters: Mapping[str, inspect.Parameter], kinds: Mapping[str, Kind]) -> Shape:
+    fields = {}
+    for name, parameter in parameters.items():
+        default = NODEFAULT if parameter.default is parameter.empty else parameter.default
+        fields[name] = _field(name, seen.Field(name, name, kinds[name].info, default is NODEFAULT, default))
+    return Shape("", records=[Record("", None, fields)])
+
+
+def shape_of(place: str, info: seen.Type) -> Shape:
+    shape = Shape(place)
+    _add_member(shape, info)
+    return shape
+
+
+def _add_member(shape: Shape, info: Any) -> None:
+    info, place = bare(info), shape.place
+    if isinstance(info, seen.UnionType):
+        for member in info.types:
+            _add_member(shape, member)
+    elif isinstance(info, seen.EnumType):
+        shape.enums.append(info.cls)
+        shape.values += [member.value for member in info.cls]
+    elif isinstance(info, seen.LiteralType):
+        shape.values += [value for value in info.values if value is not None]
+        shape.takes_none |= None in info.values
+    elif isinstance(info, seen.CollectionType):
+        shape.item = shape_of(f"{place}[]", info.item_type)
+    elif isinstance(info, seen.TupleType):
+        shape.items = [shape_of(f"{place}[{number}]", one) for number, one in enumerate(info.item_types)]
+    elif isinstance(info, seen.DictType):
+        shape.key_and_value = shape_of(f"{place}[key]", info.key_type), shape_of(f"{place}[]", info.value_type)
+    elif hasattr(info, "fields"):
+        shape.records.append(_record(place, info))
+    else:
+        shape.takes_anything |= isinstance(info, seen.CustomType)  # `Json`
+        shape.takes_none |= isinstance(info, seen.NoneType)
+        shape.takes_integers |= isinstance(info, _INTEGER_TYPES)
+        shape.takes_strings |= isinstance(info, _STRING_TYPES)
+
+
+def _record(place: str, info: Any) -> Record:
+    tag = None if getattr(info, "tag", None) is None else (info.tag_field, info.tag)
+    is_array = isinstance(info, seen.NamedTupleType) or getattr(info, "array_like", False)
+    place = place if tag is None else f"{place}[{info.tag}]"
+    record = Record(place, class_of(info), {}, tag, is_array, isinstance(info, ModelType))
+    for one in info.fields:
+        record.fields[one.encode_name] = _field(record.place_of(one.encode_name), one)
+    return record
+
+
+def _field(place: str, declared: seen.Field) -> RecordField:
+    shape, default, factory = shape_of(place, declared.type), declared.default, declared.default_factory
+    if factory is not NODEFAULT:
+        return RecordField(shape, declared.type, factory, is_constant_factory(factory))
+    if default is not NODEFAULT and default is not msgspec.UNSET:
+        return RecordField(shape, declared.type, lambda: default, True)
+    return RecordField(shape, declared.type, None, False, is_optional=not declared.required)

@@ -1,0 +1,93 @@
+"""`Contents`: the state of a datastore, as a schema and bytes. Nothing here uses the application's class."""
+
+from collections.abc import Iterable
+
+from ..._capacity.ledger import Account, Measured
+from ..._classes.timed import Alarms
+from ..._context.moment import RESERVED_ATTRIBUTE, Moment
+from ..._tables.byte_table import ByteTable
+from .log_entries import CancelAlarm, Entry, PassTime, SetAlarm
+from .schema import decode_schema
+
+
+class Contents(Measured):
+    """A new one has empty tables, and no values for its other fields."""
+
+    def __init__(self, encoded_schema: bytes, moment: Moment) -> None:
+        self.encoded_schema = encoded_schema
+        self.schema = decode_schema(encoded_schema)
+        self.tables = {field.name: ByteTable() for field in self.schema.fields if field.is_table}
+        self.fields: dict[str, bytes] = {}
+        self._fields_account = Account()
+        self.alarms = new_alarms(moment)
+
+    def accounts(self) -> Iterable[Account]:
+        observers = [table.observer for table in self.tables.values() if table.observer is not None]
+        indexes = [account for observer in observers for account in observer.accounts()]
+        return (*self.tables.values(), *indexes, self._fields_account, self.alarms._account, self.alarms._due)
+
+    def set_field(self, name: str, data: bytes) -> None:
+        self._fields_account.charge("", len(data) - len(self.fields.get(name, b"")))
+        self.fields[name] = data
+
+    def _extend(self, encoded_schema: bytes) -> None:
+        """An added table starts empty, and any other added field with its default."""
+        self.encoded_schema, self.schema = encoded_schema, decode_schema(encoded_schema)
+        for field in self.schema.fields:
+            if field.is_table:
+                self.tables.setdefault(field.name, ByteTable())
+            elif field.name not in self.fields:
+                if field.default is None:
+                    raise ValueError(f"the added field {field.name} has no default")
+                self.set_field(field.name, field.default)
+        self.tables = dict(sorted(self.tables.items()))  # as after a restore
+
+    def apply(self, entry: Entry) -> None:
+        """An exception leaves the entry partly applied, so the node must stop."""
+        if entry.schema is not None:
+            self._extend(entry.schema)
+
+        for change in entry.tables:
+            table = self.tables[change.table]
+            if change.is_cleared:
+                table.clear()
+            write_rows(table, change.rows)
+            if table.observer is not None:
+                table.observer.flush()
+
+        for name, data in entry.fields.items():
+            self.set_field(name, data)
+
+        for alarm in entry.alarms:
+            if isinstance(alarm, PassTime):
+                self.alarms.pass_time(alarm.term, alarm.at, alarm.seen)
+            elif isinstance(alarm, CancelAlarm):
+                self.alarms.cancel(alarm.name)
+            elif isinstance(alarm, SetAlarm):
+                self.alarms._set(alarm.name, alarm.seconds)
+            else:
+                self.alarms._set_early(alarm.name, alarm.seconds)
+
+
+def write_rows(table: ByteTable, rows: dict[bytes, bytes | None]) -> None:
+    """None deletes a row."""
+    for key, row in rows.items():
+        if row is None:
+            table.pop(key)
+        else:
+            table.put(key, row)
+
+
+def new_alarms(moment: Moment) -> Alarms:
+    alarms = Alarms()
+    vars(alarms)[RESERVED_ATTRIBUTE] = moment
+    return alarms
+
+
+def copied_alarms(source: Alarms, moment: Moment) -> Alarms:
+    alarms = new_alarms(moment)
+    alarms.passed, alarms.term, alarms.told, alarms.shortest = source.passed, source.term, source.told, source.shortest
+    alarms.fresh, alarms.times = source.fresh.copy(), source.times.copy()
+    for _ in alarms._finish_loading():
+        pass
+    return alarms

@@ -1,0 +1,86 @@
+"""The format of a datastore's log entries (docs/internals/objects-format.md, "Datastores")."""
+
+from typing import Final
+
+import msgspec
+from msgspec import msgpack
+
+from ..._formats import INTERNAL_PREFIX
+
+#: Nodes reject the first part from clients, and no call starts with the last byte.
+ENTRY_PREFIX: Final = INTERNAL_PREFIX + b"\xc1"
+
+
+class _Array(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A node must stop at an item that it does not know, instead of skipping a change."""
+
+
+class TableChange(_Array):
+    table: str
+    #: Whether all rows are removed first.
+    is_cleared: bool
+    #: The encoded rows by their encoded keys. None deletes a row.
+    rows: dict[bytes, bytes | None]
+
+
+class SetAlarm(_Array, tag="set"):
+    name: str
+    seconds: float
+
+
+class SetEarlyAlarm(_Array, tag="set_early"):
+    name: str
+    seconds: float
+
+
+class CancelAlarm(_Array, tag="cancel"):
+    name: str
+
+
+class PassTime(_Array, tag="pass_time"):
+    """The arguments of `Alarms.pass_time`."""
+
+    term: int
+    at: float
+    seen: int
+
+
+AlarmChange = SetAlarm | SetEarlyAlarm | CancelAlarm
+
+
+class AlarmFailure(_Array):
+    """The result of a time report in which a handler has failed. That of any other is None."""
+
+    text: str
+    #: Whether the alarm stays set, because its handler needs another release.
+    is_postponed: bool
+
+
+class Entry(_Array):
+    """What one command has done on the leader."""
+
+    #: Its name in the log. Applying does not use it.
+    command: str
+    result: bytes
+    tables: list[TableChange]
+    #: The new values of the fields that are not tables.
+    fields: dict[str, bytes]
+    alarms: list[AlarmChange | PassTime]
+    #: The whole encoded schema, if this entry extends it.
+    schema: bytes | None = None
+    #: The version of the leader's state. The log does not say otherwise whether a migration has succeeded.
+    version: int = 0
+
+
+_encode: Final = msgpack.Encoder().encode
+_decode: Final = msgpack.Decoder(Entry).decode
+decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
+
+
+def encode_entry(entry: Entry) -> bytes:
+    return ENTRY_PREFIX + _encode(entry)
+
+
+def decode_entry(data: bytes) -> Entry:
+    """The data must start with `ENTRY_PREFIX`."""
+    return _decode(memoryview(data)[len(ENTRY_PREFIX) :])

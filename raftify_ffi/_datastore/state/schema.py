@@ -1,0 +1,152 @@
+"""The types that a datastore's state records (docs/internals/objects-format.md, "Datastores").
+
+A schema has no constraints, commands, or names of classes, so a release can change those freely.
+"""
+
+import dataclasses
+import enum
+import functools
+from typing import Any, Final
+
+import msgspec
+from msgspec import NODEFAULT, msgpack
+from msgspec import inspect as seen
+from msgspec.structs import replace
+
+from ..._classes.definition.layout import Layout
+from ..._classes.definition.replicated import layout_of
+from ..._context.moment import in_format
+from ..._formats import DATASTORE_FORMAT
+from ..._values.codec.lossless import is_lossless
+from ..._values.codec.row_codec import RowEncoder
+from ..._values.types.annotations import analyze_type
+from ..._values.types.any_as_json import with_any_as_json
+from ..._values.types.defaults import constant_default
+from ..._values.types.json_type import JsonType
+from ..._values.types.records import class_of
+from ..._values.types.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
+from ..._values.types.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, bare
+
+
+class Schema(msgspec.Struct):
+    fields: list[Field]
+
+
+class OwnSchema(msgspec.Struct):
+    """What one release declares."""
+
+    class_name: str
+    schema: Schema
+    #: The entries of `retired=`.
+    retired: frozenset[str]
+
+
+encode_schema: Final = msgpack.Encoder().encode
+decode_schema: Final = msgpack.Decoder(Schema).decode
+
+
+# ---- describing a class ----------------------------------------------------------------------------------------------
+
+
+def own_schema(cls: type[Any]) -> OwnSchema:
+    layout = layout_of(cls)
+    fields = {one.name: one for one in schema_of(layout, has_class_names=True).fields}
+
+    # `@dataclass` runs after the layout is made.
+    for name, declared in getattr(cls, "__dataclass_fields__", {}).items():
+        if name in fields and not fields[name].is_table:
+            default = NODEFAULT if declared.default is dataclasses.MISSING else declared.default
+            default = constant_default(default, declared.default_factory)
+            data = _Describer(has_defaults=True).encoded(layout.fields[name].info, default)
+            fields[name] = replace(fields[name], default=fields[name].default or data)
+    return OwnSchema(cls.__name__, Schema(list(fields.values())), cls.__raftify_retired__)
+
+
+def members_of(info: seen.Type) -> list[Member]:
+    return _Describer(has_defaults=True).members(info)
+
+
+@functools.lru_cache(maxsize=256)
+def schema_of(layout: Layout, *, has_defaults: bool = True, has_class_names: bool = False) -> Schema:
+    """A default may differ between processes, as `datetime.now()` does. So only the leader records defaults."""
+    describer = _Describer(has_defaults, has_class_names)
+    fields = []
+    for name, kind in sorted(layout.fields.items()):
+        members = describer.members(kind.info)
+        if name in layout.tables:
+            fields.append(Field(name, [Member(TABLE, members[0].items)]))
+        else:
+            default = layout.marked[name].default() if name in layout.marked else layout.initial.get(name, NODEFAULT)
+            fields.append(Field(name, members, describer.encoded(kind.info, default)))
+    return Schema(fields)
+
+
+class _Describer:
+    def __init__(self, has_defaults: bool, has_class_names: bool = False) -> None:
+        self._has_defaults = has_defaults
+        self._has_class_names = has_class_names
+
+    def members(self, info: seen.Type) -> list[Member]:
+        found, choices = [], Member(VALUES)
+        for one in flattened(info):
+            if isinstance(one, seen.EnumType):
+                members: dict[str, enum.Enum] = dict(one.cls.__members__)
+                choices.values += [member.value for member in members.values()]
+                choices.names |= {name: members[name].value for name in sorted(members)}
+            elif isinstance(one, seen.LiteralType):
+                choices.values += [value for value in one.values if value is not None]
+                found += [Member(NONE)] if None in one.values else []
+            else:
+                found.append(self._member(one))
+
+        if choices.values:
+            found.append(replace(choices, values=sorted_values(choices.values)))
+        by_identity = {one.identity: one for one in found}
+        return [by_identity[identity] for identity in sorted(by_identity)]
+
+    def _member(self, info: Any) -> Member:
+        if type(info) in SCALAR_NAMES:
+            return Member(SCALAR_NAMES[type(info)])
+        if type(info) in COLLECTION_TYPES:
+            return Member(COLLECTION_TYPES[type(info)].__name__, [self.members(info.item_type)])
+        if isinstance(info, seen.VarTupleType):
+            return Member(VARIABLE_TUPLE, [self.members(info.item_type)])
+        if isinstance(info, seen.TupleType):
+            return Member("tuple", [self.members(item) for item in info.item_types])
+        if isinstance(info, seen.DictType):
+            return Member("dict", [self.members(info.key_type), self.members(info.value_type)])
+        if isinstance(info.cls, JsonType):
+            return Member("Json")
+        return self._record(info)
+
+    def _record(self, info: Any) -> Member:
+        is_array = isinstance(info, seen.NamedTupleType) or getattr(info, "array_like", False)
+        tag = None if getattr(info, "tag", None) is None else (info.tag_field, info.tag)
+
+        fields = []
+        for one in info.fields:
+            default = constant_default(one.default, one.default_factory)
+            has_default = one.default is not NODEFAULT or one.default_factory is not NODEFAULT
+            is_optional = not (one.required or has_default or is_array)
+            fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
+        if not is_array:
+            fields.sort(key=lambda one: one.name)
+        record = Member(RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
+        return replace(record, class_name=class_of(info).__name__) if self._has_class_names else record
+
+    def encoded(self, info: seen.Type, default: Any) -> bytes | None:
+        """Returns None if there is no default, or if it is not a value of the type."""
+        if default is NODEFAULT or not self._has_defaults:
+            return None
+        if is_lossless(info, default):
+            return msgpack.encode(default)
+        try:
+            encode = RowEncoder(analyze_type(with_any_as_json(annotation_of(info)))).encode
+            return bytes(in_format(DATASTORE_FORMAT, encode, default))
+        except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
+            return None
+
+
+def flattened(info: seen.Type) -> list[seen.Type]:
+    info = bare(info)
+    return [member for one in info.types for member in flattened(one)] if isinstance(info, seen.UnionType) else [info]

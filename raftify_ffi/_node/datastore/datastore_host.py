@@ -1,0 +1,37 @@
+"""What a node also offers the machine of a datastore."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from ..._datastore.state.schema_file import save_schema
+from ..._datastore.state.stored_schemas import StoredSchema
+from ..._errors import RaftError
+from ..classes.class_host import ClassHost
+
+
+class DatastoreHost(ClassHost):
+    _batches = 0
+
+    def report_command_error(self, error: BaseException) -> None:
+        if self._node.applier is not None:
+            self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
+
+    def save_schema(self, stored: StoredSchema) -> None:
+        if self._node.directory is not None:
+            with suppress(OSError):  # the next start then checks its release only when it has caught up
+                save_schema(Path(self._node.directory), stored)
+
+    def report_schema_conflict(self, text: str) -> None:
+        self._reports.set_notice("schema", text, is_alarm=True)
+
+    def report_duplicates(self, text: str) -> None:
+        self._reports.set_notice("duplicates", text, is_alarm=False)
+
+    def enforce_derived_quotas(self) -> None:
+        with suppress(RaftError):  # the node has stopped
+            self._native.enforce_derived_quotas()
+
+    def note_running_batch(self) -> None:
+        self._batches += 1
+        with suppress(RaftError):  # the node has stopped
+            self._native.report_prepare_taken(self._batches)

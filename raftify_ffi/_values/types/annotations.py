@@ -1,0 +1,465 @@
+"""Inspects the type annotations of a `Replicated` class. Checks that their values survive a round trip through the
+codec, and builds the type text that nodes compare in a state's head.
+"""
+
+import collections
+import contextlib
+import dataclasses
+import enum
+import json
+import types
+import typing
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from msgspec import Meta
+from msgspec import inspect as seen
+
+from ..._util.models import UNSET_KEY, is_model
+from ..codec.compare import is_frozen
+from .added_values import AddedValue, added_values_in, marked_values
+from .additions import Addition, additions_in, marked_fields, reject_misplaced
+from .generics import open_parameters
+from .json_type import JsonType
+from .model_fields import UNIONS, model_fields
+from .table_types import TableBacked
+from .type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, bare, constraints, has_models, type_info, with_json
+
+#: The supported types, for messages.
+SUPPORTED_TYPES: Final = (
+    "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
+    "dataclasses, pydantic models, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
+)
+NOT_STATE_ADVICE: Final = (
+    "Whatever commands change must be a declared field to be replicated, such as `next_id: int` for a counter. "
+    "Keep only what is not state, such as a logger, at module level or in a ClassVar"
+)
+_JSON_ADVICE: Final = "raftify_ffi.Json, as in `dict[str, Json]`"
+#: What to write instead of the common collections that are not supported.
+_REPLACEMENTS: Final[dict[object, str]] = {
+    collections.defaultdict: "Use a dict, with `setdefault` in commands and `get` in queries",
+    collections.Counter: "Use a dict, and count with `counts[key] = counts.get(key, 0) + 1`",
+    collections.OrderedDict: "Use a dict, which also keeps its order. To move a key to the end, pop it and assign it again",
+    collections.deque: "Use a list, with `pop(0)` for `popleft()`",
+}
+
+#: The Python types that msgspec writes and reads without a loss if a value has exactly that type.
+_LOSSLESS_TYPES: Final = {type(seen.type_info(cls)): cls for cls in (type(None), bool, int, float, str, bytes)}
+
+
+class Kind(NamedTuple):
+    """Information about an annotated type."""
+
+    annotation: Any
+    #: Its `type_info`. The names in string annotations may later be gone, or refer to other classes.
+    info: seen.Type
+    #: The type as text. It is identical in every release and on every Python version.
+    text: str
+    #: Whether values of the type are deeply immutable, so that a reference is as good as a copy.
+    fixed: bool
+    #: Whether it contains a set, whose order differs between processes.
+    sets: bool
+    #: Whether it contains an int. An int beyond 64 bits is encoded as text.
+    ints: bool
+    #: Whether it contains a float, for which Python also accepts an int.
+    floats: bool
+    #: Whether a value may be or hold a nan, which is not equal to itself.
+    nans: bool
+    #: Whether it contains a class. The codec ignores unknown fields of a class, and fills in defaults.
+    records: bool
+    #: Whether it contains a dataclass. Decoded instances lack the attributes that were not sent.
+    dataclasses: bool
+    #: Whether it contains a `datetime`. Encoding converts its time zone to UTC.
+    dates: bool
+    #: Whether it contains a `datetime` or a `time`, which may have a time zone.
+    times: bool
+    #: Whether it contains a class with `__post_init__`, which msgspec calls on each object that it decodes.
+    hooks: bool
+    #: Whether it contains a dataclass field with `init=False`. msgspec leaves out such a field while only the class
+    #: holds its default.
+    unassigned: bool
+    #: Whether it contains a NamedTuple, whose decoder rejects the fields of a later version.
+    named_tuples: bool
+    #: Whether it contains `Json`.
+    json: bool
+    #: The enums in it, by their path within the type. Each maps member names to values as JSON.
+    enums: dict[str, dict[str, str]]
+    #: What a node logs about the type when it starts. A rejected activation logs this text, so it must not change.
+    warnings: tuple[str, ...]
+    #: Whether it is a plain scalar or a union of them, with or without limits.
+    scalar: bool
+    #: The classes of such a scalar's values, if it has no limits. Empty for any other type.
+    exact: frozenset[type]
+    #: The classes whose fields are all plain scalars other than float.
+    flat: frozenset[type]
+    #: The container type (dict, list or set) if a field of this type is written in pieces, otherwise None.
+    container: type | None
+    #: The class version that `text` describes, or None for the newest.
+    version: int | None = None
+    #: The fields of records in it that are marked with `Since`, and the subset that this version lacks.
+    additions: tuple[Addition, ...] = ()
+    hidden: tuple[Addition, ...] = ()
+    #: The same for enum members and `Literal` values.
+    added_values: tuple[AddedValue, ...] = ()
+    hidden_values: tuple[AddedValue, ...] = ()
+    #: The text and the class of each record and enum in it, for messages.
+    classes: tuple[tuple[str, Any], ...] = ()
+    #: Whether it contains a pydantic model, which msgspec does not support natively.
+    models: bool = False
+    #: Whether it is the type of an argument. Only then do `info` and `text` have the constraints of models.
+    is_argument: bool = False
+
+    @property
+    def marks(self) -> dict[int, str]:
+        """The versions that have added something to the type, each with the name of one such thing."""
+        return {one.version: one.name for one in self.added_values} | {one.version: one.name for one in self.additions}
+
+
+_RECORD_KINDS: Final = (seen.StructType, seen.DataclassType, seen.NamedTupleType)
+
+
+class _TypeWalk:
+    """Walks a type once. Raises `TypeError` if a value would not survive a round trip through the codec."""
+
+    def __init__(self, version: int | None = None) -> None:
+        self._version = version
+        self.has_additions = self.named_tuples = self.times = self.json = self.models = False
+        self.fixed = True
+        self.sets = self.ints = self.floats = self.nans = self.records = self.dataclasses = self.dates = self.hooks = (
+            self.unassigned
+        ) = False
+        self.enums: dict[str, dict[str, str]] = {}
+        self.warnings: list[str] = []
+        self.has_added_values = False
+        self.classes: list[tuple[str, Any]] = []
+        #: The classes whose fields are currently being inspected.
+        self._within: list[Any] = []
+
+    def text(self, kind: seen.Type, path: str = "") -> str:
+        marked = marked_values(kind) or marked_values(bare(kind))
+        self.has_added_values |= bool(marked)
+        hidden = [value for value, version in marked.items() if self._version is not None and version > self._version]
+        kind = bare(kind)
+        if (name := SCALAR_NAMES.get(type(kind))) is not None:
+            self.ints |= isinstance(kind, seen.IntType)
+            self.floats |= isinstance(kind, seen.FloatType)
+            self.nans |= isinstance(kind, (seen.FloatType, seen.DecimalType))
+            self.dates |= isinstance(kind, seen.DateTimeType)
+            self.times |= isinstance(kind, (seen.DateTimeType, seen.TimeType))
+            return name + _limits(kind)
+        if (collection := COLLECTION_TYPES.get(type(kind))) is not None:
+            self.sets |= not isinstance(kind, seen.ListType)
+            self.fixed &= isinstance(kind, seen.FrozenSetType)
+            item: seen.Type = kind.item_type  # type: ignore[attr-defined]
+            text = self.text(item, path) if collection is list else self._hashable(item, path)
+            return f"{collection.__name__}[{text}]{_limits(kind)}"
+        if isinstance(kind, seen.VarTupleType):
+            return f"tuple[{self.text(kind.item_type, path)}, ...]{_limits(kind)}"
+        if isinstance(kind, seen.TupleType):
+            items = (self.text(one, f"{path}[{number}]") for number, one in enumerate(kind.item_types))
+            return f"tuple[{', '.join(items)}]"
+        if isinstance(kind, seen.DictType):
+            if isinstance(kind.key_type, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.DictType)):
+                raise TypeError(
+                    "dict keys must be scalars, tuples or NamedTuples, so that clients in any language can read them; "
+                    "make the key's class a NamedTuple"
+                )
+            if has_models(kind.key_type):
+                raise TypeError("a dict key cannot contain a pydantic model; use a NamedTuple")
+            self.fixed = False
+            key, value = self._hashable(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
+            return f"dict[{key}, {value}]{_limits(kind)}"
+        if isinstance(kind, seen.UnionType):
+            return " | ".join(sorted(filter(None, (self.text(one, path + _member_path(one)) for one in kind.types))))
+        if isinstance(kind, seen.EnumType) and not issubclass(kind.cls, enum.Flag):
+            members = {name: one.value for name, one in kind.cls.__members__.items() if one.value not in hidden}
+            self.enums[path] = {name: json.dumps(value) for name, value in members.items()}
+            text = _values(one.value for one in kind.cls if one.value not in hidden)
+            self.classes.append((text, kind.cls))
+            return text
+        if isinstance(kind, seen.LiteralType):
+            return _values(value for value in kind.values if value not in hidden)
+        if isinstance(kind, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.NamedTupleType)):
+            text = self._class(kind, path)
+            self.classes.append((text, typing.get_origin(kind.cls) or kind.cls))
+            return text
+        is_in_model = bool(self._within) and is_model(self._within[-1])
+        if isinstance(kind, seen.AnyType):
+            json_type = "pydantic.JsonValue, as in `dict[str, JsonValue]`" if is_in_model else _JSON_ADVICE
+            raise TypeError(
+                "Any is not supported, nor is a list or dict without item types; write list[int], for example. "
+                f"For any JSON value, use {json_type}. "
+                f"Supported types: {SUPPORTED_TYPES}"
+            )
+        named = getattr(kind, "cls", None)
+        if isinstance(named, JsonType):
+            self.json, self.fixed = True, False
+            return "Json"
+        name = named.__name__ if isinstance(named, type) else type(kind).__name__.removesuffix("Type")
+        if isinstance(origin := typing.get_origin(named) or named, type) and issubclass(origin, TableBacked):
+            raise TypeError("a Table can only be the type of a field; use a dict here")
+        if isinstance(named, type) and hasattr(named, "__raftify__"):
+            if open_parameters(named):
+                raise TypeError(
+                    f"{name} is generic; define a subclass with concrete type arguments, and use that here: "
+                    f"`class Numbers({name}[int])`"
+                )
+            raise TypeError(
+                f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
+                f"`one: {name}`, `many: dict[str, {name}]`"
+            )
+        advice = _REPLACEMENTS.get(origin, _advice_for_model_field(name) if is_in_model else NOT_STATE_ADVICE)
+        raise TypeError(
+            f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
+            f"Supported types: {SUPPORTED_TYPES}"
+        )
+
+    def _hashable(self, kind: seen.Type, path: str) -> str:
+        had_json, self.json = self.json, False
+        text = self.text(kind, path)
+        if self.json:
+            raise TypeError("Json cannot be a dict key or a set item, because it may be a list or a dict; use str")
+        self.json = had_json
+        return text
+
+    def _class(
+        self, kind: seen.StructType | seen.DataclassType | seen.TypedDictType | seen.NamedTupleType, path: str
+    ) -> str:
+        """Describes a class by its fields. Its name is left out, because that is private to the application."""
+        cls: Any = typing.get_origin(kind.cls) or kind.cls
+        if kind.cls in self._within:
+            raise TypeError(
+                f"{cls.__name__} is recursive, which is not supported because deep nesting would break snapshots; "
+                "store the objects in one dict, and refer to children by key"
+            )
+        ordered = isinstance(kind, seen.NamedTupleType)
+        self.named_tuples |= ordered
+        tag = ""
+        self.records = True
+        self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
+        if isinstance(kind, seen.StructType):
+            if cls.__struct_config__.omit_defaults:
+                raise TypeError(
+                    f"{cls.__name__} has omit_defaults=True, so stored values would change whenever its defaults do; "
+                    "remove that option"
+                )
+            self.fixed &= cls.__struct_config__.frozen
+            ordered = kind.array_like
+            tag = "" if kind.tag is None else f"{kind.tag_field}={json.dumps(kind.tag)}"
+        elif isinstance(kind, ModelType):
+            self.models = True
+            self.fixed &= is_frozen(cls)
+        elif isinstance(kind, seen.DataclassType):
+            if not hasattr(cls, "__dataclass_params__"):
+                raise TypeError(
+                    f"{cls.__name__} is an attrs class, which is not supported; use a dataclass or a msgspec.Struct"
+                )
+            if hasattr(cls, "__pydantic_validator__"):
+                self.warnings.append(
+                    f"{cls.__name__} is a pydantic dataclass, whose validators and constraints do not run on the nodes; use a "
+                    "plain dataclass, with Annotated[..., msgspec.Meta(...)] for constraints"
+                )
+            self.dataclasses = True
+            self.unassigned |= not all(field.init for field in dataclasses.fields(cls))
+            self.fixed &= cls.__dataclass_params__.frozen
+        elif isinstance(kind, seen.TypedDictType):
+            self.fixed = False
+        self._within.append(kind.cls)
+        # Defaults do not count, because every field is written.
+        absent = isinstance(kind, seen.TypedDictType)
+        marked = marked_fields(cls)
+        self.has_additions |= bool(marked)
+        fields = [f"{UNSET_KEY}?: list[str]"] if isinstance(kind, ModelType) else []
+        for one in kind.fields:
+            enums = dict(self.enums)
+            text = self._field(cls, one, path)
+            if one.name in marked and self._version is not None and marked[one.name][1] > self._version:
+                self.enums = enums
+            else:
+                fields.append(f"{one.encode_name}{'?' if absent and not one.required else ''}: {text}")
+        self._within.pop()
+        named = ", ".join(filter(None, [tag, *(fields if ordered else sorted(fields))]))
+        return f"({named})" if ordered else f"{{{named}}}"
+
+    def _field(self, cls: type[Any], field: seen.Field, path: str) -> str:
+        try:
+            return self.text(field.type, f"{path}.{field.encode_name}")
+        except TypeError as error:
+            if not is_model(cls):
+                raise
+            raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
+
+
+def _advice_for_model_field(type_name: str) -> str:
+    if type_name in ("SecretStr", "SecretBytes"):
+        plain = type_name.removeprefix("Secret").lower()
+        return f"Store a hash of the secret, or declare the field as `{plain} = Field(repr=False, exclude=True)`"
+
+    advice = "Declare the field with a supported type, such as str, and check it in a field_validator"
+    if type_name.endswith(("Url", "Dsn")):
+        return f"{advice}. For a URL, return `str(TypeAdapter(HttpUrl).validate_python(value))` from it"
+    return advice
+
+
+def _member_path(kind: seen.Type) -> str:
+    """Distinguishes the members of a union that could otherwise contain enums at the same path."""
+    kind = bare(kind)
+    if isinstance(kind, seen.StructType) and kind.tag is not None:
+        return f"[{kind.tag}]"
+    if isinstance(kind, seen.EnumType):
+        return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
+    return "[item]" if type(kind) in COLLECTION_TYPES or isinstance(kind, seen.VarTupleType) else ""
+
+
+def _values(values: Iterable[Any]) -> str:
+    return " | ".join(sorted(json.dumps(value) for value in values))
+
+
+def _limits(kind: seen.Type | Meta) -> str:
+    """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
+    said = [f"{name}={json.dumps(limit)}" for name, limit in constraints(kind).items()]
+    return f"({', '.join(said)})" if said else ""
+
+
+def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
+    """Rejects a union of a fixed-length tuple and a constrained type. msgspec (up to 0.23 at least) corrupts memory
+    while building a decoder for it. This must inspect the raw annotation, because `type_info` builds a decoder too.
+    It adds each annotation within the type to `visited`.
+    """
+    if any(annotation is one for one in visited):
+        return
+    visited.append(annotation)
+    origin, inner = typing.get_origin(annotation), list(typing.get_args(annotation))
+    if origin in (typing.Union, types.UnionType):
+        members = [one.__origin__ if hasattr(one, "__metadata__") else one for one in inner]
+        metadata = [meta for one in inner for meta in getattr(one, "__metadata__", ()) if isinstance(meta, Meta)]
+        has_tuple = any(typing.get_origin(one) is tuple and ... not in typing.get_args(one) for one in members)
+        if has_tuple and any(map(_limits, metadata)):
+            raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
+    cls = origin or annotation
+    if is_model(cls):
+        inner += [field.annotation for field in model_fields(cls)]
+    elif isinstance(cls, type) and not hasattr(cls, "__raftify__"):
+        hints = {}
+        with contextlib.suppress(Exception):  # msgspec resolves these itself, and reports what is wrong
+            hints = typing.get_type_hints(cls, include_extras=True)
+        for name, hint in hints.items():
+            _reject_models_in_unions(f"{cls.__name__}.{name}", hint)
+        inner += hints.values()
+    for one in inner:
+        _reject_crashing_unions(one, visited)
+
+
+def _reject_models_in_unions(where: str, annotation: Any) -> None:
+    """msgspec inspects the fields of other records itself, and accepts a class that it does not know only beside None."""
+    origin, inner = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.ClassVar:
+        return
+    if origin in UNIONS and any(map(is_model, inner)) and sum(one is not type(None) for one in inner) > 1:
+        raise TypeError(
+            f"{where} is a union of a pydantic model and a type other than None, which this kind of record cannot "
+            "have; use one optional field for each member"
+        )
+    for one in inner:
+        _reject_models_in_unions(where, one)
+
+
+def _advice_for_literals(annotations: list[Any]) -> str:
+    """Returns the way out of a `Literal` that has a member of an enum, if there is one."""
+    for literal in (one for one in annotations if typing.get_origin(one) is typing.Literal):
+        values = typing.get_args(literal)
+        if members := [one for one in values if isinstance(one, enum.Enum)]:
+            name = type(members[0]).__name__
+            plain = [one.value if isinstance(one, enum.Enum) else one for one in values]
+            advice = (
+                f"; a Literal cannot have a member of {name}, so declare the type as `{name}`, and check the member"
+            )
+            if all(type(one) in (str, int, bool, type(None)) for one in plain):
+                return f"{advice} in your code, or use plain values: `Literal[{', '.join(map(repr, plain))}]`"
+            return f"{advice} in your code"
+    return ""
+
+
+def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bool = False) -> Kind:
+    """Inspects an annotation. Raises `TypeError` for an unsupported type."""
+    reject_misplaced(annotation)
+    within: list[Any] = []
+    _reject_crashing_unions(annotation, within)
+    annotation = with_json(annotation)
+    try:
+        info = type_info(annotation, is_argument=is_argument)
+    except TypeError as error:
+        raise TypeError(f"{error}{_advice_for_literals(within)}") from None
+    kind = bare(info)
+    found = _TypeWalk(version)
+    text = found.text(info)
+    values = tuple(added_values_in(info)) if found.has_added_values else ()
+    additions = tuple(sorted(additions_in(kind), key=lambda one: one.version)) if found.has_additions else ()
+    parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
+    plain = all(type(part) in _LOSSLESS_TYPES and not _limits(part) for part in parts)
+    containers: dict[type[seen.Type], type] = {seen.DictType: dict, seen.ListType: list, seen.SetType: set}
+    return Kind(
+        annotation=annotation,
+        info=info,
+        text=text,
+        fixed=found.fixed,
+        sets=found.sets,
+        ints=found.ints,
+        floats=found.floats,
+        nans=found.nans,
+        records=found.records,
+        dataclasses=found.dataclasses,
+        dates=found.dates,
+        times=found.times,
+        hooks=found.hooks,
+        unassigned=found.unassigned,
+        named_tuples=found.named_tuples,
+        json=found.json,
+        enums=found.enums,
+        warnings=tuple(found.warnings),
+        scalar=all(type(bare(part)) in _LOSSLESS_TYPES for part in parts),
+        exact=frozenset(_LOSSLESS_TYPES[type(part)] for part in parts) if plain else frozenset(),
+        flat=frozenset(
+            part.cls
+            for part in parts
+            if isinstance(part, _RECORD_KINDS) and not found.models and all(map(_is_plain, part.fields))
+        ),
+        container=containers.get(type(kind)) if not _limits(kind) else None,
+        version=version,
+        additions=additions,
+        hidden=tuple(one for one in additions if version is not None and one.version > version),
+        added_values=values,
+        hidden_values=tuple(one for one in values if version is not None and one.version > version),
+        classes=tuple(found.classes),
+        models=found.models,
+        is_argument=is_argument,
+    )
+
+
+def kind_at(kind: Kind, version: int) -> Kind:
+    """Returns the type as a class version sees it: without the fields and values that were added later."""
+    if max(kind.marks, default=0) <= version:
+        return kind
+    return analyze_type(kind.annotation, version, is_argument=kind.is_argument)
+
+
+class OlderKinds:
+    """Shares the results of `kind_at`, because many commands of a class use the same types."""
+
+    def __init__(self) -> None:
+        self._known: dict[object, Kind] = {}
+
+    def at(self, kind: Kind, version: int) -> Kind:
+        if not (kind.additions or kind.added_values):
+            return kind
+
+        key = kind.text, kind.classes, kind.is_argument, version  # an annotation need not be hashable
+        known = self._known.get(key)
+        if known is None or known.annotation != kind.annotation:
+            known = self._known[key] = kind_at(kind, version)
+        return known
+
+
+def _is_plain(field: seen.Field) -> bool:
+    kind = bare(field.type)
+    return type(kind) in _LOSSLESS_TYPES and not isinstance(kind, seen.FloatType)
