@@ -49,7 +49,7 @@ deep-seeds: $(OPTIMISED) ## deep: both simulators, the property tests and the mo
 	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=1000 cargo test $(RUST_SIM) -- departures:: copies::
 	cargo test $(RUST) --no-fail-fast --lib -- --quiet
 	TEST_SEED=$(SEED) TEST_SEEDS=$(PY_SEEDS) TEST_SEED_SECONDS=$(PY_SEED_SECONDS) $(PYTEST) -n 3 --dist=loadfile -m seeded
-	PROPERTY_EXAMPLES=1000 $(PYTEST) -n 3 tests/cluster/replicated/test_objects_properties.py
+	PROPERTY_EXAMPLES=1000 $(PYTEST) -n 3 tests/cluster/values/test_objects_properties.py
 	KIT_SIM_BASE=$(SEED) KIT_SIM_SEEDS=340 $(PYTEST) -n 2 $(KIT_SIMULATOR) -k keeps_its_promises
 
 deep-known-bugs: known-bugs $(OPTIMISED) ## deep: check that both simulators and the model checker find their known bugs
