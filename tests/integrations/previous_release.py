@@ -31,11 +31,11 @@ TESTS = [
     "system/dbapi/test_sqlalchemy.py::test_the_examples_of_the_guide_run",
     "system/dbapi/test_sqlalchemy_local_reads.py",
     "system/node/test_reconfigure.py::test_a_signal_makes_a_program_read_its_settings_again",
-    "system/deterministic/test_objects_format.py::test_the_program_of_the_guide_runs_as_it_is_shown",
+    "system/replicated/test_objects_format.py::test_the_program_of_the_guide_runs_as_it_is_shown",
     "system/sql/test_sqlite_nodes.py::test_the_blocks_of_the_page_work",
     "system/testing/test_testing_plugin.py::test_the_programs_of_the_pages_run_as_written",
-    "unit/deterministic/test_objects_format.py",
-    "unit/tables/test_table.py::test_the_example_of_the_guide_works",
+    "unit/replicated/test_objects_format.py",
+    "unit/replicated/test_table.py::test_the_example_of_the_guide_works",
     "unit/sql/test_sqlite_nodes.py::test_the_table_rebuild_of_the_page_keeps_child_rows",
 ]
 
@@ -53,6 +53,10 @@ CORRECTIONS = {
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
     '["raftify", 10, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
+    # Private names may change.
+    "from raftify_ffi._replicated.machine.machine import Machine": (
+        "from raftify_ffi._deterministic.machine import DeterministicMachine as Machine"
+    ),
 }
 
 

@@ -22,8 +22,7 @@ sys.path.insert(0, str(Path(__file__).parents[2]))
 from msgspec import Raw, msgpack
 
 from raftify_ffi import Replicated, Since, Table, command, query
-from raftify_ffi._classes.definition.replicated import signature_of
-from raftify_ffi._classes.versions.results import check_no_defaults
+from support.compat.private_names import check_no_defaults, signature_of
 from support.replicated.generated_types import fingerprint
 from support.replicated.replica import Replica
 from support.replicated.seeded_types import Sample, basic_types, mutated, nested_type, scalar_unions

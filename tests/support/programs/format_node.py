@@ -9,7 +9,11 @@ from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
 from raftify_ffi import Config, Datastore, Replicated, Table, Timed, command, kit, query, run
-from raftify_ffi._machine import base as machine
+
+try:
+    from raftify_ffi._machine import base as machine
+except ModuleNotFoundError:  # the previous release
+    from raftify_ffi._replicated.machine import machine
 
 BEFORE_SUMMER_TIME = datetime(2027, 3, 24, 9, tzinfo=ZoneInfo("Europe/Berlin"))
 

@@ -13,8 +13,7 @@ sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from raftify_ffi import Json, Replicated, Table, command
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
-from raftify_ffi._classes.definition.hashes import hash_of
-from raftify_ffi._classes.definition.replicated import versions_of
+from support.compat.private_names import hash_of, versions_of
 from support.replicated.replica import Replica
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from raftify_ffi._deterministic.machine import DeterministicMachine
+from support.compat.private_names import DeterministicMachine
 from support.replicated.replica import Replica
 
 PROGRAM = """

@@ -6,10 +6,8 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from raftify_ffi import Replicated, command
-from raftify_ffi._classes.definition.replicated import signature_of
-from raftify_ffi._classes.snapshot.framing import head_of, row
-from raftify_ffi._deterministic.machine import DeterministicMachine
 from raftify_ffi._model.store import placed
+from support.compat.private_names import DeterministicMachine, head_of, row, signature_of
 
 
 def as_older_release(state: bytes) -> bytes:
