@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import re
 from functools import cache
 from graphlib import TopologicalSorter
 from importlib.util import resolve_name
@@ -10,23 +11,40 @@ from pathlib import Path
 import pytest
 
 import raftify_ffi
+from raftify_ffi._classes.definition.class_rules import ClassKind
 from raftify_ffi._ffi.client import NativeClient
 from raftify_ffi._ffi.node import NativeNode
 
 PACKAGE = Path(raftify_ffi.__file__).parent
+#: What runs replicated classes, from the bottom up.
+CLASS_PACKAGES = [
+    "_formats",
+    "_context",
+    "_values",
+    "_tables",
+    "_classes",
+    "_migrations",
+    "_machine",
+    "_checks",
+    "_deterministic",
+    "_datastore",
+    "_conversion",
+    "_new_machine",
+    "_admin",
+]
 #: From the bottom up. Names in one row may import each other.
 LAYERS = [
     ["_util", "_build_ffi", "_native"],
     ["_errors"],
-    ["_legacy"],
+    ["_old_data"],
+    ["_raftify_py"],
     ["_ffi"],
     ["_model"],
     ["_capacity"],
     ["_telemetry"],
     ["_bridge"],
     ["_apply"],
-    ["_replicated"],
-    ["_checks"],
+    *([name] for name in CLASS_PACKAGES),
     ["_calls"],
     ["_client"],
     ["_node"],
@@ -62,23 +80,14 @@ SQL_LAYERS = [
     ["node_store"],
     ["store"],
 ]
-REPLICATED_LAYERS = [
-    ["__init__", "formats", "index_gaps"],
-    ["random"],
-    ["context"],
-    ["restored"],
-    ["codec"],
-    ["table"],
+CLASSES_LAYERS = [
+    ["__init__", "admin_calls"],
     ["definition"],
-    ["timed", "versions"],
-    ["digest", "size", "snapshot"],
-    ["machine"],
-    ["datastore"],
-    ["admin", "inspection"],
+    ["host", "size", "snapshot", "timed", "versions"],
 ]
 INNER_HEIGHTS = {
     package: {name: height for height, names in enumerate(layers) for name in names}
-    for package, layers in (("kit", KIT_LAYERS), ("_sql", SQL_LAYERS), ("_replicated", REPLICATED_LAYERS))
+    for package, layers in (("kit", KIT_LAYERS), ("_sql", SQL_LAYERS), ("_classes", CLASSES_LAYERS))
 }
 
 
@@ -103,6 +112,16 @@ def imports_of(file):
     return found
 
 
+def height_of(names):
+    if names[:2] == ["_raftify_py", "node_handle"]:  # it wraps `Raft`, which returns it
+        return HEIGHT["_node"]
+    return HEIGHT.get(names[0], HEIGHT["__init__"])
+
+
+def names_of(file):
+    return list(file.relative_to(PACKAGE).with_suffix("").parts)
+
+
 def test_lazy_imports_count():
     assert ["_node", "raft", "Raft"] in imports_of(PACKAGE / "__init__.py")
 
@@ -119,7 +138,7 @@ def test_a_layer_imports_only_from_below(layer):
         f"{file.relative_to(PACKAGE)} imports {'.'.join(target)}"
         for file in files_of(layer)
         for target in imports_of(file)
-        if HEIGHT.get(target[0], HEIGHT["__init__"]) > HEIGHT[layer]
+        if height_of(target) > height_of(names_of(file))
     ]
     assert upward == []
 
@@ -145,13 +164,50 @@ def test_a_layer_of_a_package_imports_only_from_below(package):
     assert not_below == []
 
 
-def test_a_machine_reaches_the_checks_only_through_its_host():
-    assert HEIGHT["_checks"] > HEIGHT["_replicated"]
-    assert [file for file in files_of("_replicated") for target in imports_of(file) if target[0] == "_checks"] == []
+def importers_of(package):
+    """Returns the layers that import from a package."""
+    files = PACKAGE.rglob("*.py")
+    return {names_of(file)[0] for file in files if any(target[0] == package for target in imports_of(file))} - {package}
 
 
-def test_replicated_and_its_checks_have_no_import_circles():
-    paths = [*files_of("_replicated"), *files_of("_checks")]
+def test_neither_kind_of_class_imports_the_other():
+    assert importers_of("_deterministic") == {"_conversion", "_new_machine", "testing"}
+    assert importers_of("_datastore") == {
+        "__init__",
+        "_admin",
+        "_conversion",
+        "_new_machine",
+        "_node",
+        "cli",
+        "testing",
+    }
+
+
+def test_only_a_datastore_s_parts_of_a_node_import_it():
+    users = [file for file in files_of("_node") if any(target[0] == "_datastore" for target in imports_of(file))]
+    assert {file.parent for file in users} == {PACKAGE / "_node/datastore"}
+
+
+def asks_for_the_kind_of_class(node):
+    if isinstance(node, ast.Call) and ast.unparse(node.func) in ("isinstance", "issubclass"):
+        return re.search(r"\b(Datastore|Deterministic|Converting)", ast.unparse(node.args[1])) is not None
+    return isinstance(node, ast.Attribute) and node.attr in ("is_datastore", *ClassKind.__members__)
+
+
+def test_only_the_factories_and_the_conversion_ask_for_the_kind_of_a_class():
+    users = {
+        file.relative_to(PACKAGE).as_posix()
+        for file in PACKAGE.rglob("*.py")
+        if re.search(rb"(?i)datastore|deterministic|converting", source := file.read_bytes())
+        and any(map(asks_for_the_kind_of_class, ast.walk(ast.parse(source))))
+    }
+    declarations = {"_classes/definition/class_rules.py", "_datastore/rules.py"}
+    expected = {"_conversion.py", "_new_machine.py", "_node/driver.py"}
+    assert users - declarations == expected, "add a method to ClassRules or Machine, and override it"
+
+
+def test_the_packages_of_classes_have_no_import_circles():
+    paths = [file for package in CLASS_PACKAGES for file in files_of(package)]
     files = {file.relative_to(PACKAGE).with_suffix("").parts: file for file in paths}
     graph = {module: set() for module in files}
     for module, file in files.items():
@@ -159,22 +215,25 @@ def test_replicated_and_its_checks_have_no_import_circles():
             parent = tuple(target[:-1])
             graph[module] |= files.keys() & {tuple(target), parent, (*parent, "__init__")}
 
-    assert ("_replicated", "formats") in graph["_replicated", "context"]
+    assert ("_formats",) in graph["_context", "moment"]
     TopologicalSorter(graph).prepare()  # a CycleError names the files
+
+
+def is_for_classes(names):
+    return names[:2] in (["_node", "classes"], ["_node", "datastore"])
 
 
 def test_only_the_driver_imports_what_a_node_does_for_a_class():
     users = [
         file.relative_to(PACKAGE).as_posix()
         for file in PACKAGE.rglob("*.py")
-        if not file.is_relative_to(PACKAGE / "_node/classes")
-        and any(target[:2] == ["_node", "classes"] for target in imports_of(file))
+        if not is_for_classes(names_of(file)) and any(map(is_for_classes, imports_of(file)))
     ]
     assert users == ["_node/driver.py"]
 
 
 #: The modules and the names that tell the kinds of stores apart.
-KIND_MODULES = ("_apply.byte_store.", "_checks.", "_replicated.machine.")
+KIND_MODULES = ("_apply.byte_store.", "_checks.", "_machine.", "_datastore.", "_deterministic.", "_new_machine.")
 KIND_IMPORTS = {"BYTE_STORE", "CLASS_PREFIX", "KIT_STORE", "SQL_STORE", "Replicated", "Timed"}
 KIND_ATTRIBUTES = {"is_sql", "machine", "_machine", "original"}
 
@@ -197,7 +256,7 @@ def test_only_the_driver_and_its_parts_know_the_kind_of_a_store():
     questions = {
         file.relative_to(PACKAGE).as_posix(): found
         for file in files_of("_node")
-        if not file.is_relative_to(PACKAGE / "_node/classes") and (found := list(questions_about_the_kind(file)))
+        if not is_for_classes(names_of(file)) and (found := list(questions_about_the_kind(file)))
     }
     assert questions.pop("_node/driver.py")
     assert questions.pop("_node/byte_services.py")

@@ -23,19 +23,20 @@ NODE_MODULES = {
     "raftify_ffi._apply.applier",
     "raftify_ffi._apply.query_threads",
     "raftify_ffi._checks",
+    "raftify_ffi._classes.size",
+    "raftify_ffi._classes.snapshot",
+    "raftify_ffi._deterministic",
+    "raftify_ffi._machine",
+    "raftify_ffi._migrations",
     "raftify_ffi._model.config",
     "raftify_ffi._model.events",
     "raftify_ffi._monitor",
     "raftify_ffi._node",
-    "raftify_ffi._replicated.digest",
-    "raftify_ffi._replicated.machine",
-    "raftify_ffi._replicated.size",
-    "raftify_ffi._replicated.snapshot",
     "raftify_ffi.compat",
     "raftify_ffi.testing",
 }
 #: What only the node of a `Replicated` class needs.
-CLASS_MODULES = {"raftify_ffi._checks", "raftify_ffi._node.classes", "raftify_ffi._replicated.machine"}
+CLASS_MODULES = {"raftify_ffi._checks", "raftify_ffi._node.classes", "raftify_ffi._machine"}
 OPTIONAL_MODULES = {"cryptography", "pydantic", "raftify_ffi._sql", "rich", "sqlite3"}
 
 
@@ -124,7 +125,67 @@ with Raft.build_blocking(1, "127.0.0.1:0", store, config=Config(log_dir="data", 
 """
     modules, _ = loaded_by(program, tmp_path)
     assert modules & CLASS_MODULES == expected
-    assert "raftify_ffi._replicated.datastore" not in modules
+    assert "raftify_ffi._datastore" not in modules
+
+
+DATASTORES = """
+from dataclasses import dataclass
+from typing import Annotated
+from raftify_ffi import Config, Datastore, Index, Raft, Table, Timed, command, query
+from raftify_ffi._classes.admin_calls import ListFields
+from raftify_ffi._formats import ADMIN_PREFIX
+from msgspec import msgpack
+
+@dataclass
+class Note:
+    text: str
+
+class Desk(Datastore, Timed):
+    notes: Annotated[Table[int, Note], Index("text")]
+
+    @command
+    def add(self, text: str) -> None:
+        self.notes[len(self.notes)] = Note(text)
+        self.alarms.set("tidy", 3600)
+
+    @query
+    def count(self) -> int:
+        return len(self.notes)
+
+    def on_alarm(self, name: str) -> None:
+        pass
+
+class NextDesk(Desk, name="Desk", version=2, before=Desk):
+    migrated: int = 0
+
+    def upgrade(self, old: Desk) -> None:
+        self.migrated = len(old.notes)
+
+def start(store):
+    return Raft.build_blocking(1, "127.0.0.1:0", store, config=Config(log_dir="data", request_timeout=120))
+
+for run in (1, 2):
+    with start(Desk()) as raft:
+        raft.call(Desk.add, "before the snapshot")
+        raft.snapshot()
+        raft.call(Desk.add, "after it")
+        assert raft.call(Desk.count) == 2 * run
+        raft.verify()
+        assert msgpack.decode(raft.query(ADMIN_PREFIX + msgpack.encode(ListFields())))["kind"] == "datastore"
+"""
+MIGRATION = """
+with start(NextDesk()) as raft:
+    raft.set_version(2)
+    assert raft.read(lambda desk: desk.migrated) == 4
+"""
+
+
+@pytest.mark.parametrize("migration", ["", MIGRATION], ids=["restart", "migration"])
+def test_the_node_of_a_datastore_loads_nothing_of_deterministic_classes(migration, tmp_path):
+    modules, _ = loaded_by(DATASTORES + migration, tmp_path)
+    assert "raftify_ffi._datastore.machine" in modules
+    assert modules & {"raftify_ffi._deterministic", "raftify_ffi._conversion"} == set()
+    assert ("raftify_ffi._checks.releases" in modules) == bool(migration)  # only `upgrade` runs on every node
 
 
 def test_the_index_of_commands_matches_their_modules():

@@ -1,11 +1,13 @@
 """Values that earlier releases have pickled still load, although their classes have moved or gained attributes."""
 
 import asyncio
+import importlib.util
 import pickle
 import sys
 
 import pytest
 
+from raftify_ffi._old_data.old_modules import MOVED
 from support.compat import pickled_values
 from support.compat.pickled_values import ADDR, Reminders, values
 from support.harness import one_node
@@ -29,6 +31,13 @@ def _recorded_module_name(monkeypatch):
 def test_a_pickle_loads_as_the_current_class(name):
     value = pickle.loads(bytes.fromhex(PICKLES[name]))
     assert (value if isinstance(value, type) else type(value)).__name__ == name
+
+
+def test_every_old_module_leads_to_one_that_exists():
+    """Python imports a module's packages first, so those must exist too."""
+    needed = {*MOVED.values(), *(old.rpartition(".")[0] for old in MOVED)} - {"", *MOVED}
+    assert [name for name in needed if importlib.util.find_spec(f"raftify_ffi.{name}") is None] == []
+    assert MOVED.keys().isdisjoint(MOVED.values())
 
 
 def recorded(commit):
