@@ -13,7 +13,7 @@ NO_TABLE: Final = "raftify.no_table"
 NO_INDEX: Final = "raftify.no_index"
 UNSUPPORTED: Final = "raftify.unsupported"
 
-ClassKind = Literal["deterministic", "atomic", "datastore"]
+ListedKind = Literal["deterministic", "atomic", "datastore"]
 
 
 class AdminCall(msgspec.Struct, tag_field="call", forbid_unknown_fields=True):
@@ -90,7 +90,7 @@ class FieldInfo(msgspec.Struct):
 class Listing(msgspec.Struct):
     class_name: str
     version: int
-    kind: ClassKind
+    kind: ListedKind
     fields: list[FieldInfo]
     #: The entries of the answering release's `retired=`. It need not have stored them.
     retired: list[str] = []

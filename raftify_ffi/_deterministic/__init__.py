@@ -1,1 +1,1 @@
-"""Deterministic classes, whose commands every node runs."""
+"""Deterministic classes: the log has their calls, and every node runs their commands. Start with `machine.py`."""

@@ -26,6 +26,8 @@ _MAX_COPY_BYTES: Final = 4096
 
 
 class CallApplier:
+    """Serves one machine, and holds the checks of its active version."""
+
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         #: Whether the state has fields that the active version lacks.

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from .._classes.admin_calls import UNSUPPORTED, ClassKind, FieldInfo
+from .._classes.admin_calls import UNSUPPORTED, FieldInfo, ListedKind
 from .._classes.definition.layout import Field
 from .._classes.definition.replicated import Replicated, layout_of
 from .._classes.snapshot.columns import Columns, TooLarge
@@ -22,7 +22,7 @@ class ObjectSource:
     def __init__(self, machine: MachineView) -> None:
         self._machine = machine
         interface = machine.interface
-        self.kind: ClassKind = "atomic" if interface.is_atomic else "deterministic"
+        self.kind: ListedKind = "atomic" if interface.is_atomic else "deterministic"
         self.retired: list[str] = []
         fields = sorted(interface.fields.items())
         self._fields = {name: field for name, field in fields if not _is_internal(interface.cls, field)}

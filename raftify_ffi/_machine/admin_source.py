@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from .._classes.admin_calls import ClassKind, FieldInfo
+from .._classes.admin_calls import FieldInfo, ListedKind
 from .._errors import Refused
 from .._tables.byte_table import ByteTable
 
@@ -32,7 +32,7 @@ class StoredTable(NamedTuple):
 
 
 class Source(Protocol):
-    kind: ClassKind
+    kind: ListedKind
     #: The entries of `retired=`, sorted.
     retired: list[str]
     #: Whether each field is a table, by its name.

@@ -1,6 +1,7 @@
 """Chooses what a node uses for its kind of store.
 
-The rest of `_node/` never asks what kind of store it has. The choices for a `Replicated` class are in `classes/`.
+The rest of `_node/` never asks what kind of store it has. The choices for a `Replicated` class are in `classes/`,
+and a datastore adds more in `datastore/`.
 """
 
 from collections.abc import Callable, Mapping

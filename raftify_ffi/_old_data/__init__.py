@@ -1,0 +1,1 @@
+"""Code that exists only to read or replay what earlier releases have stored."""

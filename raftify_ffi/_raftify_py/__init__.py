@@ -1,1 +1,1 @@
-"""Code that only exists for compatibility with raftify-py and with earlier releases."""
+"""Code that exists only for the programs of raftify-py."""

@@ -2,6 +2,7 @@
 
 - `byte_table.py`: the sorted map of bytes.
 - `keys.py`: encodings that preserve the order of keys. `ranges.py`: the keys that a scan includes.
+- `json_keys.py`: their JSON form.
 - `field.py`: fields that hold a table. `typed.py`: `Table`, the field type for applications.
 - `index_markers.py`: `Index` and `Unique`. `index_view.py`: what `Table.by` returns. Datastores implement them.
 - `changes.py`: what a transaction of an atomic class has changed.

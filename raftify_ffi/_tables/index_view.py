@@ -1,4 +1,4 @@
-"""What a table knows about its indexes. Only datastores have any, so `datastore/indexes/` implements these classes."""
+"""What a table knows about its indexes. Only datastores have any, so `_datastore/indexes/` implements these."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

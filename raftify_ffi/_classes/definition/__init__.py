@@ -1,6 +1,7 @@
 """What a `class` statement declares, and the checks that run when it is inspected.
 
 - `replicated.py`: the base class, which inspects its subclasses. `methods.py`: the decorators.
+- `class_rules.py`: the points at which a datastore differs.
 - `interface.py`: one version of a class. `hashes.py`: how members compare it.
 - `alarm_handlers.py`: whether `on_alarm` is a command. `description.py`: a class as plain data.
 - `signature.py`: a method in one version. `arguments.py`: its arguments.

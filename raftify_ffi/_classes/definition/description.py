@@ -21,7 +21,7 @@ class ParameterDescription(msgspec.Struct, omit_defaults=True):
     """A parameter of a method."""
 
     name: str
-    #: The type as text, which `codec.type_text.type_of` parses.
+    #: The type as text, which `type_text.type_of` parses.
     type: str
     #: The value to send if the caller omits the argument.
     default: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET

@@ -1,4 +1,4 @@
-"""How the library's own parts declare what a library format has changed (`formats.py`).
+"""How the library's own parts declare what a library format has changed (`_formats.py`).
 
 - A field or a part is added with `Annotated[int, Added(2, int)]`. Snapshots in older formats leave it out, and loading
   one gives it its default. Commands must not change it in an older format, unless it replaces a removed field.

@@ -1,4 +1,1 @@
-"""The size of an application's plain fields, for the state quota.
-
-- `estimate.py`: the size estimate. `walk.py`: the measurement that corrects it.
-"""
+"""Estimates the memory of an application's plain fields and arguments, for the state quota."""

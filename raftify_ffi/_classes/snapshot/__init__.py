@@ -1,8 +1,5 @@
-"""Snapshots of a `Replicated` class.
+"""What the snapshots of both kinds of class, and their migrations, share.
 
-- `rows.py`: the serialized state.
-- `chunks.py`: writing its rows, from the copies that `parts.py` and `columns.py` make.
-- `read_back.py` and `hooks.py`: verification that a restore would not change a piece.
-- `loader.py` and `sharing.py`: loading the rows.
-- `display.py`: initial states and other log entries as text.
+`framing.py` has the rows and the head of every serialized state. The other modules encode an object's fields, and verify
+that a restore would not change them. A deterministic class stores the result, and a migration checks its new state so.
 """

@@ -1,0 +1,1 @@
+"""Lets admins read and repair rows without the application's code."""

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from ..._classes.admin_calls import ClassKind, FieldInfo, IndexInfo
+from ..._classes.admin_calls import FieldInfo, IndexInfo, ListedKind
 from ..._classes.definition.interface import Interface
 from ..._classes.definition.signature import wrong_call
 from ..._machine.admin_source import MAX_FIELD_BYTES, StoredTable, field_too_large
@@ -24,7 +24,7 @@ from .schema_check import InvalidValue, ValueCheck
 class DatastoreSource:
     """It includes what this release has added, and will record in its first entry as the leader."""
 
-    kind: ClassKind = "datastore"
+    kind: ListedKind = "datastore"
 
     def __init__(self, interface: Interface, binding: Binding) -> None:
         self._interface = interface

@@ -1,0 +1,1 @@
+"""Lets callers and nodes of different releases call each other. Start with `across_releases.py`."""

@@ -179,7 +179,7 @@ class BatchRun:
     def _command_of(self, call: bytes) -> tuple[Signature, Any]:
         """Returns the command that a call names, and its encoded arguments."""
         dispatcher, name_at = self._dispatcher, self._dispatcher.name_offset
-        end = name_at + call[name_at] - 0x9F if len(call) > name_at else 0  # as in `Machine`
+        end = name_at + call[name_at] - 0x9F if len(call) > name_at else 0  # as in `CallApplier`
         signature: Any = dispatcher.by_prefix.get(call[:end])
         arguments: Any = memoryview(call)[end:]
         if signature is None:

@@ -1,5 +1,1 @@
-"""State digests of a `Replicated` class.
-
-- `passes.py`: the digest callback.
-- `walk.py`: the walk through the state. `values.py`: the canonical form of its values.
-"""
+"""Hashes a state in slices, for comparison with the other nodes (S25, state digests)."""

@@ -1,4 +1,4 @@
-"""What a node does for a `Replicated` class. The rest of `_node/` reaches it only through the drivers.
+"""What a node does for either kind of class. The rest of `_node/` reaches it only through the drivers.
 
 - `class_driver.py`: creates the next two for a node.
 - `class_services.py`: the steps of a start and a stop. `class_caller.py` and `query_batches.py`: typed calls.
@@ -7,6 +7,4 @@
 - `alarm_clock.py`, `leader_contact.py` and `unreported_time.py`: the time for alarms.
 - `release_checks.py`: owns `changed_code.py` and `replay_check.py`, which uses `hash_writer.py` and `own_replay.py`.
 - `development_advice.py`: what to add to the refusal of a release.
-- `datastore_driver.py`, `datastore_services.py` and `datastore_host.py`: what a datastore adds, such as the check of its
-  schema. `schema_file.py`: its last schema. `own_quota.py`: a small learner's warning. Other classes do not load these.
 """

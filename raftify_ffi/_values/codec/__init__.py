@@ -1,0 +1,1 @@
+"""Encodes and decodes values, and checks that they come back as they were."""

@@ -1,0 +1,1 @@
+"""Converts between stored values and JSON, without the application's classes."""

@@ -1,0 +1,1 @@
+"""Resolves and checks annotations, and converts them to trees and text. `Since` marks what a class version adds."""

@@ -1,4 +1,4 @@
-"""The base classes by which the codec recognizes tables. `table/` implements them."""
+"""The base classes by which the codec recognizes tables. `_tables/` implements them."""
 
 from collections.abc import Iterator
 from typing import Any
