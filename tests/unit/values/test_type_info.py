@@ -17,7 +17,7 @@ def calls_to_decide(depth: int) -> int:
 
     with cProfile.Profile() as profile:
         assert needs_stand_ins(info)
-    return sum(one.callcount for one in profile.getstats() if "codec" in getattr(one.code, "co_filename", ""))
+    return sum(one.callcount for one in profile.getstats() if "_values" in getattr(one.code, "co_filename", ""))
 
 
 def test_the_fields_of_a_model_are_not_visited_to_find_that_it_needs_a_stand_in() -> None:
