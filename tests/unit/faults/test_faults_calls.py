@@ -17,6 +17,7 @@ from raftify_ffi import (
 )
 from support.faults.calls import CALLS, SHORT
 from support.harness import free_addrs, one_node
+from support.polling import TIMEOUT
 from support.state_machines.stores import Scripted
 
 
@@ -35,6 +36,7 @@ async def test_a_client_that_reaches_nobody_says_so_in_time() -> None:
 async def test_full_queues_refuse_at_once_and_what_was_accepted_is_done(tmp_path: Path) -> None:
     store = Scripted()
     async with one_node(tmp_path, store, max_pending_proposals=20) as raft:
+        await raft.wait_for(ready=True, timeout=TIMEOUT)  # until then, a read of its own takes a place
         stuck = asyncio.create_task(raft.propose(b"wait"))
         await store.entered.wait()
         tasks = [asyncio.create_task(raft.propose(f"k{number}=1".encode())) for number in range(100)]
