@@ -7,8 +7,8 @@ from ..._classes.host.findings import Finding, Findings
 from ..._classes.host.machine_host import MachineHost
 from ..._classes.host.mistake_checks import MistakeChecks
 from ..._machine.base import Machine
-from .calls import CallCheck
 from .suspended_handlers import find_suspended_handlers
+lazy from .calls import CallCheck
 
 
 class MistakeFinder(MistakeChecks):

@@ -185,7 +185,8 @@ def test_the_node_of_a_datastore_loads_nothing_of_deterministic_classes(migratio
     modules, _ = loaded_by(DATASTORES + migration, tmp_path)
     assert "raftify_ffi._datastore.machine" in modules
     assert modules & {"raftify_ffi._deterministic", "raftify_ffi._conversion"} == set()
-    assert ("raftify_ffi._checks.releases" in modules) == bool(migration)  # only `upgrade` runs on every node
+    for checks in ("releases", "mistakes.calls"):  # only `upgrade` runs on every node
+        assert (f"raftify_ffi._checks.{checks}" in modules) == bool(migration)
 
 
 def test_the_index_of_commands_matches_their_modules():
