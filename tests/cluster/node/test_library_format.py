@@ -26,7 +26,7 @@ from raftify_ffi._apply.byte_store import ByteStore
 from raftify_ffi._bridge import recording
 from raftify_ffi._model.store_interface import Batch, Store
 from raftify_ffi.testing._replay_log import ReplayLog, replay_log
-from support.faults.rolling_deploys import load, three
+from support.faults.rolling_deploys import load, result_of, three
 from support.harness import free_addrs, one_node, quick_config
 from support.polling import TIMEOUT, until
 
@@ -134,13 +134,13 @@ async def test_rolling_upgrade_under_load_switches_at_one_index(
         async with load(nodes, lambda raft, number: raft.propose(b"%d" % number)) as done:
             for node_id, store in ((1, NEW), (2, NEW), (1, OLD), (3, NEW)):
                 raft = await nodes.start(node_id, store)
-                assert await raft.propose(b"mixed", timeout=TIMEOUT) == b"1"
+                assert await result_of(raft, b"mixed") == b"1"
             await format_status(nodes.rafts[3], lambda format: format.waiting_for == (1,))
             for words in (("version", "show"), ("status",)):
                 shown = " ".join((await cli(capsys, *words, "-o", "table", nodes.peers[3])).split())
                 assert "library format 1 is active; a newer format is waiting for node 1 (needs an upgrade)" in shown
             await format_status(await nodes.start(1, NEW), lambda format: format.active == 2)
-            assert await nodes.rafts[1].propose(b"upgraded", timeout=TIMEOUT) == b"2"
+            assert await result_of(nodes.rafts[1], b"upgraded") == b"2"
             await nodes.deploy(NEW)
         first, *others = [await recorded(raft) for raft in nodes.rafts.values()]
         assert others == [first, first]

@@ -6,8 +6,9 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from raftify_ffi import MembershipError, Raft, RaftError
+from raftify_ffi import LeadershipLost, MembershipError, Raft, RaftError
 from support.harness import elect, free_addrs, quick_config, wait_settled
+from support.polling import TIMEOUT
 
 
 class Nodes:
@@ -76,3 +77,13 @@ async def load(nodes: Nodes, send: Callable[[Raft[Any], int], Awaitable[Any]]) -
     finally:
         ended = True
         await asyncio.gather(*clients)
+
+
+async def result_of(raft: Raft[Any], command: bytes) -> bytes:
+    """Proposes a command that may run twice. A member that skips its entry by installing a snapshot has no result."""
+    while True:
+        try:
+            return await raft.propose(command, timeout=TIMEOUT)
+        except LeadershipLost as error:
+            if "installed a snapshot" not in str(error):
+                raise
