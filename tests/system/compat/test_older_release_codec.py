@@ -1,5 +1,6 @@
 """Bytes, results, errors, restored values and digests equal those of the previous release, which `make test-older` builds."""
 
+import re
 import sys
 from collections import Counter
 
@@ -10,6 +11,8 @@ from support.locations import PROGRAMS
 from support.running.child_environment import environment
 from support.running.processes import run_command
 
+#: msgspec quotes a type that it rejects with its module, which may move.
+PRIVATE_MODULE = re.compile(r"raftify_ffi\._[a-z_.]+")
 TYPES_PER_SEED = 50
 TIMEOUT = 300
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(2 * TIMEOUT)]
@@ -27,7 +30,7 @@ def compare_releases(*arguments: str) -> Counter[tuple[str, ...]]:
     older = outcomes(older_environment(), arguments)
     current = outcomes(environment(), arguments)
     for line, expected in zip(current, older, strict=True):
-        assert line == expected
+        assert PRIVATE_MODULE.sub("", line) == PRIVATE_MODULE.sub("", expected)
 
     counts = Counter(tuple(line.split("\t")[1:3]) for line in current)
     for step in ("write", "read", "result", "query", "client", "row", "snapshot"):
