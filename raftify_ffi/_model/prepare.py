@@ -53,6 +53,8 @@ class PrepareBatch(Struct, frozen=True):
     disk: DiskRoom | None = None
     #: Whether this is the first batch since a change of leader has rolled back an open transaction. It is only a hint.
     interrupted: bool = False
+    #: A store that runs the application's code calls this before each proposal, with its position and its command's name.
+    begin_call: Callable[[int, str], None] = lambda position, name: None
 
 
 class Reply(Struct, frozen=True):

@@ -104,7 +104,7 @@ class BatchRun:
         start = self._undo_log.savepoint()
         moment.now = batch.time
         try:
-            for call, _ in batch.proposals:
+            for self._position, (call, _) in enumerate(batch.proposals):
                 moment.index, moment._entry, moment._random = self._last_index + 1, call, None
                 verdicts.append(self._verdict(call))
                 if self._entry_bytes >= _MAX_BATCH_BYTES or time.monotonic() > self._ends_at:
@@ -147,6 +147,7 @@ class BatchRun:
         if signature.function is _PASS_TIME:
             return PassTime(*signature.peek(arguments))
 
+        self._batch.begin_call(self._position, signature.where)
         changes, entry = self._run(signature.where, signature.run, arguments, before)
         entry.command, entry.schema = self._binding.command_names[signature.function], self._schema
         data = self._encode(entry)
@@ -296,6 +297,7 @@ class BatchRun:
     def _handle_alarm(self, name: str, before: Savepoint) -> tuple[CommandChanges | None, Entry, Rejection | None]:
         """Runs the handler. If that fails, it is undone, and the entry has no changes."""
         where = f"{type(self._state).__name__}.{ALARM_HANDLER}"
+        self._batch.begin_call(self._position, where)
         try:
             changes, effects = self._run(where, _call_handler, name, before)
             if len(self._encode(effects)) + len(name.encode()) > self._max_entry_bytes:
