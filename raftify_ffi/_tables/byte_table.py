@@ -9,6 +9,9 @@ Keys and values are escaped, so that they contain no `START`. Encoded entries so
 to its page, because finding its place would take most of the time of a write. Scans and splits sort the page instead.
 A search runs backwards, which skips more of a typical page.
 
+Large values are in a dict beside their page. A copy of the table shares these dicts too, and each table copies one before
+its first write to it.
+
 Where pages begin and end differs between nodes. Nothing that a caller can observe may depend on it.
 """
 
@@ -29,7 +32,6 @@ ESCAPED_BYTE: Final = b"\xc1"
 _ESCAPE: Final = b"\xf6\xc1"
 #: Stands for a value that is stored beside its page, so that it is not copied when its neighbours change.
 _LARGE: Final = ESCAPED_BYTE
-_HEAD: Final = _START + b"%b" + _VALUE
 
 #: A longer page is split, unless it has only one entry. One below a quarter of this is joined to its neighbour.
 _MAX_PAGE_BYTES: Final = 2048
@@ -38,6 +40,7 @@ _MAX_INLINE_BYTES: Final = 200
 _PAGE_FACTOR: Final = 9 / 8
 #: The memory for a large value, apart from its bytes and those of its key.
 _LARGE_OVERHEAD_BYTES: Final = 128
+#: Pages without large values share this.
 _NO_LARGE_VALUES: Final[dict[bytes, bytes]] = {}
 
 
@@ -74,14 +77,16 @@ class WriteObserver(Protocol):
 class ByteTable(TableBacked, Account):
     """The table is its own account. A write may give the `name` to which its growth is charged."""
 
-    __slots__ = ("_bounds", "_changes", "_large", "_length", "_pages", "is_damaged", "observer")
+    __slots__ = ("_bounds", "_changes", "_large", "_length", "_owns_large", "_pages", "is_damaged", "observer")
 
     def __init__(self) -> None:
         super().__init__()
         #: Only a single page can be empty.
         self._pages = [_START]
-        #: The large values of each page. Like a page, such a dict is replaced instead of changed.
+        #: The large values of each page.
         self._large = [_NO_LARGE_VALUES]
+        #: For each page, whether nothing else refers to that dict, so that it may be changed in place.
+        self._owns_large = [False]
         #: For each page but the first, a string above all keys of the previous page and not above any of its own.
         self._bounds: list[bytes] = []
         self._length = 0
@@ -130,12 +135,14 @@ class ByteTable(TableBacked, Account):
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Makes `copy.copy` return an independent table, which shares the pages."""
+        self._owns_large = [False] * len(self._owns_large)
         return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, 0, self.size
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         """The pickles of release 0.3.0 have the bytes of the pages apart from the rest of the size."""
         Account.__init__(self)
         self._pages, self._large, self._bounds, self._length, page_bytes, size = state
+        self._owns_large = [False] * len(self._pages)
         self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
         self.is_damaged, self.observer = False, None
 
@@ -143,12 +150,14 @@ class ByteTable(TableBacked, Account):
 
     def get(self, key: bytes) -> bytes | None:
         number = bisect_right(self._bounds, key)
-        page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
+        if key in (large := self._large[number]):
+            return large[key]
+
+        page, head = self._pages[number], _START + key.replace(b"\0", _ZERO) + _VALUE
         if (at := page.rfind(head)) < 0:
             return None
         at += len(head)
-        stored = page[at : page.find(_START, at)]
-        return self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
+        return page[at : page.find(_START, at)].replace(_ESCAPE, ESCAPED_BYTE)
 
     def find_prefix(self, prefix: bytes) -> tuple[bytes, bytes] | None:
         """Returns any one entry whose key starts with `prefix`, which must not be empty. It decodes no page."""
@@ -211,34 +220,45 @@ class ByteTable(TableBacked, Account):
         gets `merge(previous, value)` instead.
         """
         number = bisect_right(self._bounds, key)
-        page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
+        page, large = self._pages[number], self._large[number]
+        head = _START + key.replace(b"\0", _ZERO) + _VALUE
         try:
-            if (start := page.rfind(head)) < 0:
-                old, large_bytes = None, 0
-                start = end = -2
-                self._length += 1
+            if was_large := key in large:
+                old = large[key]
+            elif (at := page.rfind(head)) < 0:
+                old = None
             else:
-                end = page.find(_START, start + 2)
-                stored = page[start + len(head) : end]
-                if stored == _LARGE:
-                    old = self._pop_large(number, key)
-                    large_bytes = -len(key) - len(old) - _LARGE_OVERHEAD_BYTES
-                else:
-                    old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
+                at += len(head)
+                end = page.find(_START, at)
+                old = page[at:end].replace(_ESCAPE, ESCAPED_BYTE)
             value = merge(old, value) if merge and old is not None else header + value
-            if len(value) <= _MAX_INLINE_BYTES:
-                stored = value.replace(ESCAPED_BYTE, _ESCAPE)
+
+            growth: float = 0
+            if len(value) > _MAX_INLINE_BYTES:
+                (large if self._owns_large[number] else self._take_large(number))[key] = value
+                stored, growth = _LARGE, len(key) + len(value) + _LARGE_OVERHEAD_BYTES
             else:
-                stored, self._large[number] = _LARGE, self._large[number] | {key: value}
-                large_bytes += len(key) + len(value) + _LARGE_OVERHEAD_BYTES
-            self._pages[number] = new = b"".join((page[:start], head, stored, page[end:]))
-            if growth := _PAGE_FACTOR * (len(new) - len(page)) + large_bytes:
+                stored = value.replace(ESCAPED_BYTE, _ESCAPE)
+
+            if old is None:
+                new = b"".join((page, head[2:], stored, _START))
+                self._length += 1
+            elif not was_large:
+                new = b"".join((page[:at], stored, page[end:]))
+            else:
+                new, growth = page, growth - len(key) - len(old) - _LARGE_OVERHEAD_BYTES
+                if len(value) <= _MAX_INLINE_BYTES:
+                    new = page.replace(head + _LARGE, head + stored)
+                    del self._take_large(number)[key]
+            self._pages[number] = new
+            self._changes += 1
+
+            if growth := growth + _PAGE_FACTOR * (len(new) - len(page)):
                 self.size += growth  # `charge`, without a call for every write
                 if (ledger := self.ledger) is not None:
                     ledger.total += growth
                     if ledger.by_prefix and self.counts_by_prefix:
                         ledger.charge_prefix(name, growth)
-            self._changes += 1
             if self.observer is not None:
                 self.observer.after_write(key, old, value)
             if len(new) > _MAX_PAGE_BYTES:
@@ -251,21 +271,21 @@ class ByteTable(TableBacked, Account):
     def pop(self, key: bytes, name: str = "") -> bytes | None:
         """Removes a key if it exists, and returns its value."""
         number = bisect_right(self._bounds, key)
-        page, head = self._pages[number], _HEAD % key.replace(b"\0", _ZERO)
+        page, head = self._pages[number], _START + key.replace(b"\0", _ZERO) + _VALUE
         if (start := page.rfind(head)) < 0:
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
         try:
             if stored == _LARGE:
-                old = self._pop_large(number, key)
+                old = self._take_large(number).pop(key)
                 large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
             else:
                 old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
             self._pages[number] = page = page[:start] + page[end:]
             self._length -= 1
-            self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
             self._changes += 1
+            self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
             if self.observer is not None:
                 self.observer.after_write(key, old, None)
             if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
@@ -279,26 +299,32 @@ class ByteTable(TableBacked, Account):
         """Appends entries, several times faster than `put`. Raises `ValueError` unless their keys are ascending, and
         above all keys of the table.
         """
-        last, parts = next(self.scan(reverse=True), (None,))[0], [self._pages[-1][:-2]]
+        last, added = next(self.scan(reverse=True), (None,))[0], []
         large: dict[bytes, bytes] = {}
         for key, value in entries:
             if last is not None and key <= last:
                 raise ValueError(f"the key {key[:100]!r} of a table is out of order")
+            last = key
             if len(value) > _MAX_INLINE_BYTES:
                 large[key] = value
-            last, stored = key, _LARGE if len(value) > _MAX_INLINE_BYTES else value.replace(ESCAPED_BYTE, _ESCAPE)
-            parts.append(_HEAD % key.replace(b"\0", _ZERO) + stored)
-        page = b"".join(parts) + _START
-        self._length += len(parts) - 1
-        self.resize(self.size + _PAGE_FACTOR * (len(page) - len(self._pages[-1])) + _large_size([large]))
+                added.append(key.replace(b"\0", _ZERO) + _VALUE + _LARGE)
+            else:
+                added.append(key.replace(b"\0", _ZERO) + _VALUE + value.replace(ESCAPED_BYTE, _ESCAPE))
+
+        tail = _START.join((*added, b""))
+        self._length += len(added)
+        self.resize(self.size + _PAGE_FACTOR * len(tail) + _large_size([large]))
         self._changes += 1
-        self._pages[-1], self._large[-1] = page, (self._large[-1] | large) or _NO_LARGE_VALUES
+        self._pages[-1] += tail
+        if large:
+            self._take_large(-1).update(large)
         self._split(len(self._bounds))
         if self.observer is not None:
             self.observer.after_reset(self)
 
     def clear(self) -> None:
         self._pages, self._large, self._bounds, self._length = [_START], [_NO_LARGE_VALUES], [], 0
+        self._owns_large = [False]
         self.resize(0)
         self._changes += 1
         if self.observer is not None:
@@ -311,17 +337,19 @@ class ByteTable(TableBacked, Account):
         mine, size = (self._pages, self._large, self._bounds, self._length), self.size
         self._pages, self._large, self._bounds, self._length = other._pages, other._large, other._bounds, other._length
         other._pages, other._large, other._bounds, other._length = mine
+        self._owns_large, other._owns_large = other._owns_large, self._owns_large
 
         self.resize(other.size)
         other.resize(size)
         self._changes += 1
         other._changes += 1
 
-    def _pop_large(self, number: int, key: bytes) -> bytes:
-        large = self._large[number].copy()
-        value = large.pop(key)
-        self._large[number] = large or _NO_LARGE_VALUES
-        return value
+    def _take_large(self, number: int) -> dict[bytes, bytes]:
+        """Returns the large values of a page, in a dict that may be changed."""
+        if not self._owns_large[number]:
+            self._large[number] = self._large[number].copy()
+            self._owns_large[number] = True
+        return self._large[number]
 
     def _split(self, number: int, added: bytes = b"") -> None:
         """Splits a page if it is too long. `added` is the start of the entry that has made it so, if that is new."""
@@ -342,11 +370,14 @@ class ByteTable(TableBacked, Account):
         self._bounds[number:number] = bounds
         self._pages[number : number + 1] = pages
         self._large[number : number + 1] = [one or _NO_LARGE_VALUES for one in large]
+        self._owns_large[number : number + 1] = map(bool, large)
 
     def _join(self, number: int) -> None:
         """Joins a page and the next one."""
         self._pages[number] += self._pages.pop(number + 1)[2:]
-        self._large[number] = (self._large[number] | self._large.pop(number + 1)) or _NO_LARGE_VALUES
+        large = self._large[number] | self._large.pop(number + 1)
+        self._large[number] = large or _NO_LARGE_VALUES
+        self._owns_large[number : number + 2] = [bool(large)]
         del self._bounds[number]
         self._split(number)
 
@@ -370,7 +401,9 @@ def _key_of(entry: bytes) -> bytes:
 
 def bound_between(below: bytes, above: bytes) -> bytes:
     """Returns the shortest prefix of `above` that is greater than `below`."""
-    shared = next((at for at, (low, high) in enumerate(zip(below, above)) if low != high), len(below))
+    length = min(len(below), len(above))
+    difference = int.from_bytes(below[:length]) ^ int.from_bytes(above[:length])
+    shared = length - (difference.bit_length() + 7) // 8
     return above[: shared + 1]
 
 

@@ -360,6 +360,43 @@ def test_a_page_of_leases_has_the_names_of_every_kind() -> None:
         assert [one.name for one in leases.lease_page(kind, start, after, 99)] == expected
 
 
+@pytest.mark.parametrize("seed", range(2))
+def test_copies_of_a_byte_table_never_see_each_others_writes(seed: int) -> None:
+    draw = random.Random(seed)
+    tables, models = [ByteTable(), ByteTable()], [{}, {}]
+    for step in range(1500):
+        one, other = draw.sample(range(2), 2)
+        key, value, choice = b"%d" % draw.randrange(30), (b"%d" % step).ljust(draw.choice([4, 300])), draw.random()
+        if choice < 0.03:
+            tables[other], models[other] = copy.copy(tables[one]), dict(models[one])
+        elif choice < 0.06:
+            tables[one].swap(tables[other])
+            models.reverse()
+        elif choice < 0.1:
+            tables[one].extend([(b"z%04d" % step, value)])
+            models[one][b"z%04d" % step] = value
+        elif choice < 0.6:
+            assert tables[one].put(key, value) == models[one].get(key)
+            models[one][key] = value
+        else:
+            assert tables[one].pop(key) == models[one].pop(key, None)
+
+        for table, model in zip(tables, models):
+            assert (dict(table.scan()), table.get(key)) == (model, model.get(key))
+            assert table.size == table.size_with_prefix(b"")
+
+
+def test_large_values_are_copied_only_by_the_first_write_after_a_copy() -> None:
+    table = ByteTable()
+    table.put(b"a", bytes(300))
+    (shared,) = copy.copy(table)._large
+    table.put(b"a", bytes(400))
+    (own,) = table._large
+    table.put(b"b", bytes(500))
+    table.pop(b"a")
+    assert table._large[0] is own is not shared
+
+
 def test_a_large_value_is_not_charged_the_overhead_of_pages():
     table = ByteTable()
     table.put(b"key", bytes(850_000))
