@@ -19,6 +19,7 @@ from .._tables.typed import Table
 from .._values.types.any_as_json import with_any_as_json
 from .._values.types.records import FieldWrapper
 from .calls.across_releases import across_releases
+from .class_attributes import check_class_attributes
 from .indexes.declared import reject_indexes_in_records
 from .releases.retired import check_retired
 from .releases.traced_changes import TracedChanges
@@ -52,6 +53,7 @@ class DatastoreRules(ClassRules):
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)
+        check_class_attributes(cls)
         _check_markers(cls.__name__, cls.__raftify__.version, layout)
         if entries := vars(cls).get("__raftify_own_retired__"):
             check_retired(cls.__name__, entries, schema_of(layout, has_class_names=True))
