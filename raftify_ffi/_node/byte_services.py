@@ -59,7 +59,11 @@ class ByteServices(StoreServices):
 
         applier.snapshots.rejects_empty_state = True
         await take_final_snapshot(
-            node, timeout, is_vetoed=lambda: node.has_invalid_state() or may_lack_writes(), has_state=lambda: True
+            node,
+            timeout,
+            is_vetoed=lambda: node.has_invalid_state() or may_lack_writes(),
+            has_state=lambda: True,
+            reruns_commands=True,
         )
         if may_lack_writes():
             node.log.warning(

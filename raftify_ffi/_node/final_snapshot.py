@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from typing import Final
 
 from .._errors import Closed, FormatTooNew, RaftError
 from .._ffi.node import NativeNode, NodeRequest
@@ -9,13 +10,22 @@ from .._model.status import Role
 from .running import RunningNode
 from .stop_state import Phase
 
+_KEEP_THE_CODE: Final = "The next start replays the rest, so start this node with the same code, and stop it again before you change a command"
+_NOTHING_TO_DO: Final = "The next start applies the rest from the log, so it only takes longer"
+
 
 async def take_final_snapshot(
-    node: RunningNode, limit: float, *, is_vetoed: Callable[[], bool], has_state: Callable[[], bool]
+    node: RunningNode,
+    limit: float,
+    *,
+    is_vetoed: Callable[[], bool],
+    has_state: Callable[[], bool],
+    reruns_commands: bool,
 ) -> bool:
     """Stops storing commands, applies those in the log, and takes a snapshot, all within `limit` seconds.
 
-    Returns whether a snapshot now covers every command in the log.
+    Returns whether a snapshot now covers every command in the log. `reruns_commands` is whether a replay runs the
+    application's commands.
     """
     applier = node.applier
     assert applier is not None
@@ -40,11 +50,8 @@ async def take_final_snapshot(
     if isinstance(failure, FormatTooNew):
         node.log.warning("stopping without applying the whole log: %s", failure)
     elif failure is not None and not was_stopped_immediately:
-        text = (
-            "stopping without a snapshot of the whole log (shutdown_snapshot_timeout allowed %g s): %s. The next start "
-            "replays the rest, so start this node with the same code, and stop it again before you change a command"
-        )
-        node.log.warning(text, limit, failure)
+        text = "stopping without a snapshot of the whole log (shutdown_snapshot_timeout allowed %g s): %s. %s"
+        node.log.warning(text, limit, failure, _KEEP_THE_CODE if reruns_commands else _NOTHING_TO_DO)
     return failure is None
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ..._apply.applier import Applier
-from ..._classes.definition.class_rules import replayed_code
+from ..._classes.definition.class_rules import ReplayedCode, replayed_code
 from ..._classes.versions.syntax_trees import release_sources
 from ..._context.moment import RUNNING
 from ..._errors import Closed, NotLeader, RaftError, WrongDirectory
@@ -118,6 +118,7 @@ class ClassServices(StoreServices):
             timeout,
             is_vetoed=lambda: checks is not None and not checks.allows_final_snapshot,
             has_state=lambda: self._machine.has_begun,
+            reruns_commands=ReplayedCode.COMMANDS in replayed_code(self._machine.interface.cls),
         )
 
         is_graceful = node.stop.phase is Phase.FINAL_SNAPSHOT

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftify_ffi import Closed, Replicated, command
+from raftify_ffi import Closed, Datastore, Replicated, command
 from support.polling import TIMEOUT, until
 
 
@@ -16,16 +16,25 @@ class Counter(Replicated):
         self.value += 1
 
 
-async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_cluster, caplog):
-    cluster = await raft_cluster(Counter)
+class StoredCounter(Datastore):
+    value: int = 0
+
+    @command
+    def add(self) -> None:
+        self.value += 1
+
+
+@pytest.mark.parametrize("cls", [Counter, StoredCounter])
+async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_cluster, caplog, cls):
+    cluster = await raft_cluster(cls)
     leader = await cluster.wait_settled()
-    await leader.raft.call(Counter.add)
+    await leader.raft.call(cls.add)
     for node in cluster.nodes:
         if node is not leader:
             await node.kill(settle=False)
 
     last_index = leader.raft.status.last_index
-    call = asyncio.ensure_future(leader.raft.call(Counter.add))
+    call = asyncio.ensure_future(leader.raft.call(cls.add))
     await until(lambda: leader.raft.status.last_index > last_index)
     await leader.stop()
 
@@ -33,6 +42,7 @@ async def test_a_node_warns_if_no_majority_has_confirmed_its_last_command(raft_c
         await call
     assert "stopping without a snapshot of the whole log" in caplog.text
     assert "no majority has confirmed its log" in caplog.text
+    assert ("with the same code" in caplog.text) == (cls is Counter)
 
 
 def release(version):
