@@ -13,7 +13,9 @@ import msgspec
 
 from ._util.canonical import ordered
 from ._util.key_text import has_credential, without_credentials, without_key_text
+from ._util.large_values import SMALL_SIZE, check_room, safe_encode, size_of
 
+_encode_json: Final = safe_encode(msgspec.json.Encoder())
 _CLASS_BY_CODE: Final[dict[int, type[RaftError]]] = {}
 
 
@@ -259,7 +261,8 @@ class Refused(ApplyError):
         self.data = data
         if code is not None or data is not None:
             told = {name: value for name, value in (("code", code), ("data", data)) if value is not None}
-            self._line = msgspec.json.encode(ordered(told)).decode()
+            check_room(size_of(data))
+            self._line = _encode_json(ordered(told)).decode()
             if len(self._line) > _MAX_DETAILS_CHARS:
                 raise ValueError(
                     f"the code and data of Refused must be at most {_MAX_DETAILS_CHARS} characters as JSON, but are "
@@ -307,8 +310,10 @@ class Refused(ApplyError):
                     del attributes[name]
 
     def _set_line_if_it_fits(self, facts: dict[str, Any]) -> bool:
+        if size_of(facts) > SMALL_SIZE:
+            return False
         try:
-            line = msgspec.json.encode(ordered(facts)).decode()
+            line = _encode_json(ordered(facts)).decode()
         except TypeError, ValueError, OverflowError, RecursionError:
             return False
         if len(line) > _MAX_DETAILS_CHARS:

@@ -2,9 +2,10 @@
 
 import os
 import resource
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from pathlib import Path
+
+from .._util.resident_memory import resident_limit
 
 
 def local_members(nodes: Mapping[int, str], node_id: int) -> int:
@@ -15,7 +16,7 @@ def local_members(nodes: Mapping[int, str], node_id: int) -> int:
 
 def node_memory(local_members: int) -> int:
     """Returns the memory that this process may use, if that many members share its machine."""
-    return min([_resident_limit() // local_members, *mapped_limits()])
+    return min([resident_limit() // local_members, *mapped_limits()])
 
 
 def mapped_limits() -> list[int]:
@@ -23,43 +24,6 @@ def mapped_limits() -> list[int]:
     rlimits = (resource.getrlimit(which)[0] for which in (resource.RLIMIT_DATA, resource.RLIMIT_AS))
     # "Unlimited" is negative on Linux, and positive on macOS.
     return [limit for limit in rlimits if limit > 0 and limit != resource.RLIM_INFINITY]
-
-
-def _resident_limit() -> int:
-    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *cgroup_limits()])
-
-
-def resident_memory() -> int | None:
-    """Returns the memory that this process uses now. It is for display only. None if the system does not tell."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
-        return None
-
-
-def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
-    """Yields the memory limits of this process's cgroup and its ancestors, in cgroup v1 and v2."""
-    try:
-        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
-    except OSError:
-        return
-    for line in lines:
-        controllers, _, path = line.partition(":")[2].partition(":")
-        if not controllers:
-            mount, files = "sys/fs/cgroup", {"memory.max": "", "memory.high": ""}
-        elif "memory" in controllers.split(","):
-            # Only the statistics show the limit of a parent that the container cannot see.
-            mount = "sys/fs/cgroup/memory"
-            files = {"memory.limit_in_bytes": "", "memory.stat": "hierarchical_memory_limit "}
-        else:
-            continue
-        # A container may see its own cgroup at the mount point, under a path that only exists on the host.
-        group = Path(path.lstrip("/"))
-        for directory in (group, *group.parents):
-            for name, label in files.items():
-                with suppress(OSError, ValueError):  # no such file, or "max"
-                    rows = (root / mount / directory / name).read_text().splitlines()
-                    yield from (int(row.removeprefix(label)) for row in rows if row.startswith(label))
 
 
 def _existing(path: Path) -> Path:

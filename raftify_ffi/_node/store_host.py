@@ -14,7 +14,6 @@ from .._apply.queries import Queries
 from .._apply.query_threads import QueryThreads
 from .._apply.thread_queries import ThreadQueries
 from .._apply.traceback_log import TracebackLog
-from .._capacity.host import resident_memory
 from .._capacity.plan import NodePlan, ShareOwner
 from .._errors import RaftError
 from .._ffi.constants import (
@@ -35,6 +34,7 @@ from .._model.status import ShareStatus
 from .._model.store_interface import Host
 from .._model.store_requests import ApplyRequest, DigestRequest, PrepareRequest, RestoreRequest, SnapshotRequest
 from .._telemetry.tracing import ApplySpans
+from .._util.resident_memory import resident_memory
 from .read import store_damage
 from .readiness import watch_readiness
 from .rebuild import Rebuild

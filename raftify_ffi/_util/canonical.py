@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from .large_values import safe_encode
 from .models import is_model, stored_entries
 
 SETS: Final = (set, frozenset)
@@ -32,7 +33,7 @@ def _extension_of(value: object) -> msgspec.msgpack.Ext:
 
 
 #: Encodes the result of `ordered`.
-encode: Final = msgspec.msgpack.Encoder(enc_hook=_extension_of).encode
+encode: Final = safe_encode(msgspec.msgpack.Encoder(enc_hook=_extension_of))
 _ReplaceTime = Callable[[datetime | time], Replacement | None]
 _ModelEntries = Callable[[Any], dict[str, Any]]
 

@@ -12,7 +12,8 @@ from msgspec import msgpack
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
 from ..._formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
 from ..._util.canonical import ordered
-from ..._values.codec.coders import decoder, encoder
+from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, check_room, size_of
+from ..._values.codec.coders import decoder, encoder, safe_encoder
 from ..._values.codec.compare import identical, loss
 from ..._values.codec.complete import CompletenessCheck
 from ..._values.codec.lossless import LosslessEncoder
@@ -61,7 +62,9 @@ class ArgumentCodec:
         self._all_scalars = all(kind.scalar for kind in kinds.values())
         self._has_dates = any(kind.dates for kind in kinds.values())
         self._has_models = any(kind.models for kind in kinds.values())
-        self._encode = encoder(models=self._has_models, numpy=True)
+        self._encode = safe_encoder(models=self._has_models, numpy=True)
+        #: Also for decoded arguments, because the leader has made sure that the nodes can afford those.
+        self._encode_small = encoder(models=self._has_models, numpy=True)
         self._has_unassigned = any(kind.unassigned for kind in kinds.values())
         #: Whether the codec may accept arguments that Python would encode differently.
         self.is_ambiguous = self._has_dates or any(kind.records for kind in kinds.values())
@@ -109,7 +112,10 @@ class ArgumentCodec:
             if self._patterns is not None:
                 self._check_sent_patterns(self._patterns, data)
             return data
-        data = self._encode(call)
+        for value in _values_of(call):
+            if type(value) in TEXT_TYPES and len(value) > SMALL_SIZE:
+                return self._convert(call)
+        data = self._encode_small(call)
         self._decode(data)
         return data
 
@@ -122,6 +128,8 @@ class ArgumentCodec:
 
     def _convert(self, call: Any) -> bytes:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
+        check_room(size_of(call))
+
         # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require them.
         data = (
             self._encode(ordered(call, offsets=True, models=self._has_models))
@@ -153,7 +161,7 @@ class ArgumentCodec:
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
         read = self._decode(data) if self._patterns is None else self._decode_with_patterns(data, state)
-        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode(read)):
+        if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode_small(read)):
             return _values_of(read)
         if not is_exact(state):
             return _values_of(self._checked_in_format_1(data, read))
@@ -162,7 +170,7 @@ class ArgumentCodec:
         if self._keeps_shape and self._is_complete(data):
             return values
         if self._lossless.accepts(self._call(*values)):
-            compare_shapes(data, self._encode(read))
+            compare_shapes(data, self._encode_small(read))
         else:
             check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
         return values
@@ -182,7 +190,7 @@ class ArgumentCodec:
         return keeps_shape(self._info)
 
     def _checked_in_format_1(self, data: bytes | memoryview | msgspec.Raw, read: Any) -> Any:
-        again = self._encode(read)
+        again = self._encode_small(read)
         check_shape(data, read, again)
         return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
 

@@ -15,6 +15,7 @@ from ..._context.moment import RUNNING
 from ..._errors import OTHER_RELEASE, InvalidArgument, Refused
 from ..._util import introspect
 from ..._util.blame import blame
+from ..._util.large_values import SMALL_SIZE, check_room
 from ..._values.codec.coders import decoder, encoder
 from ..._values.codec.result_encoder import ResultEncoder
 from ..._values.codec.value_codec import Codec
@@ -26,6 +27,8 @@ from .query_check import QueryCheck
 
 _encode: Final = msgpack.Encoder().encode
 _NONE: Final = _encode(None)
+#: How many more copies of a query's result a node holds while it sends it.
+_REPLY_COPIES: Final = 2
 _Parameter: Final = inspect.Parameter
 _SUPPORTED_PARAMETER_KINDS: Final = (
     _Parameter.POSITIONAL_ONLY,
@@ -278,7 +281,17 @@ class Signature:
         if value is None and self._may_return_none:
             return _NONE
         try:
-            return self._answer(value, state)
+            result = self._answer(value, state)
+            if len(result) > SMALL_SIZE and RUNNING.asks:
+                value = None
+                check_room(_REPLY_COPIES * len(result))
+            return result
+        except MemoryError as error:
+            # A node stops if it still lacks memory after the exception.
+            value = result = b""
+            traceback.clear_frames(error.__traceback__)
+            text = f"the result of {self.where} needs more memory than this node has; return it in pages"
+            raise blame(self.where, MemoryError(f"{text}, or give the nodes more memory")) from None
         except (AttributeError, TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             # A command's text is its outcome, so it must not change.
             subject = f"{self.where} is a query, and its" if RUNNING.asks else f"{self.where} was applied, but its"

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._formats import INTERNAL_PREFIX
+from ..._util.large_values import check_room
 
 #: Nodes reject the first part from clients, and no call starts with the last byte.
 ENTRY_PREFIX: Final = INTERNAL_PREFIX + b"\xc1"
@@ -72,13 +73,19 @@ class Entry(_Array):
     version: int = 0
 
 
-_encode: Final = msgpack.Encoder().encode
+#: It has room for a typical entry.
+_BLANK_ENTRY: Final = ENTRY_PREFIX + bytes(400)
+_encode_into: Final = msgpack.Encoder().encode_into
 _decode: Final = msgpack.Decoder(Entry).decode
 decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
 
 
 def encode_entry(entry: Entry) -> bytes:
-    return ENTRY_PREFIX + _encode(entry)
+    """Raises `MemoryError` where msgspec's `encode` would crash (`large_values.py`)."""
+    check_room(len(entry.result))
+    buffer = bytearray(_BLANK_ENTRY)
+    _encode_into(entry, buffer, len(ENTRY_PREFIX))
+    return buffer.take_bytes()
 
 
 def decode_entry(data: bytes) -> Entry:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import UNSET, msgpack
 from msgspec import inspect as seen
 
+from ..._util.large_values import safe_encode
 from ..._util.models import UNSET_KEY, new_model, stored_entries
 from ..._util.numpy_numbers import encode_numpy
 from ..types.model_fields import model_fields
@@ -50,16 +51,23 @@ def _encode_model_or_numpy(value: Any) -> Any:
 
 
 #: By whether they accept models, and numpy's numbers.
-_ENCODERS: Final[dict[tuple[bool, bool], Encode]] = {
-    (False, False): msgpack.Encoder().encode,
-    (False, True): msgpack.Encoder(enc_hook=encode_numpy).encode,
-    (True, False): msgpack.Encoder(enc_hook=_encode_model).encode,
-    (True, True): msgpack.Encoder(enc_hook=_encode_model_or_numpy).encode,
+_ENCODERS: Final = {
+    (False, False): msgpack.Encoder(),
+    (False, True): msgpack.Encoder(enc_hook=encode_numpy),
+    (True, False): msgpack.Encoder(enc_hook=_encode_model),
+    (True, True): msgpack.Encoder(enc_hook=_encode_model_or_numpy),
 }
+_SAFE_ENCODERS: Final = {key: safe_encode(one) for key, one in _ENCODERS.items()}
 
 
 def encoder(*, models: bool, numpy: bool = False) -> Encode:
-    return _ENCODERS[models, numpy]
+    """Returns an encoder for values that are small, or have just been decoded (`large_values.py`)."""
+    return _ENCODERS[models, numpy].encode
+
+
+def safe_encoder(*, models: bool, numpy: bool = False) -> Encode:
+    """Returns a slightly slower encoder, for values of any size."""
+    return _SAFE_ENCODERS[models, numpy]
 
 
 def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = True, is_call: bool = False) -> Decode:

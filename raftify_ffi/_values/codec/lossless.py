@@ -2,14 +2,15 @@
 
 Each type gets one check, which is built from its annotation and visits a value once. A value that
 passes needs no conversion and no comparison with its decoded copy, and has the same encoding in
-every library format.
+every library format. The same visit measures the value, because a large one must not reach
+msgspec unchecked (`large_values.py`).
 
 A check may reject a valid value, which only costs time. It must never accept one whose decoded
 copy would not be `identical` (`compare.py`), because old entries must replay to the same results.
 """
 
 import enum
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cached_property, partial, reduce
@@ -21,16 +22,18 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
+from ..._util.large_values import SMALL_SIZE, check_room, decimal_size
 from ..._util.models import is_pydantic_utc
 from ..types.added_values import types_within
 from ..types.annotations import Kind
-from ..types.json_type import JSON_SCALARS, MAX_ARGUMENT_DEPTH, JsonType, is_json
+from ..types.json_type import JSON_SCALARS, MAX_ARGUMENT_DEPTH, JsonType, json_size
 from ..types.records import class_of, is_plain_record
 from ..types.type_info import ModelType, bare, constraints
-from .coders import decoder, encoder
+from .coders import decoder, encoder, safe_encoder
 from .compare import EXACT_EQUALITY_TYPES
 
-_encode: Final = msgpack.Encoder().encode
+_encode: Final = safe_encoder(models=False)
+_encode_small: Final = encoder(models=False)
 #: Besides constraints and `__post_init__`, large integers and lone surrogates cause these.
 _CODEC_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 
@@ -50,7 +53,8 @@ _TIMES: Final[dict[type, type]] = {seen.DateTimeType: datetime, seen.TimeType: t
 _SEQUENCES: Final[dict[type, type]] = {seen.ListType: list, seen.VarTupleType: tuple}
 _SETS: Final[dict[type, type]] = {seen.SetType: set, seen.FrozenSetType: frozenset}
 
-_Test = Callable[[Any], bool]
+#: Returns the size of a value that passes, which is at least 1, and otherwise 0.
+_Test = Callable[[Any], int]
 
 
 class LosslessEncoder:
@@ -59,7 +63,8 @@ class LosslessEncoder:
     def __init__(self, annotation: Any, info: seen.Type, kinds: Collection[Kind]) -> None:
         self._annotation = annotation
         self._info = info
-        self._encode = encoder(models=any(kind.models for kind in kinds))
+        has_models = any(kind.models for kind in kinds)
+        self._encode, self._encode_small = safe_encoder(models=has_models), encoder(models=has_models)
         self._has_hooks = any(kind.hooks for kind in kinds)
         #: A type with an `init=False` field is encoded through `ordered`, which also sorts its sets.
         self._sorts_sets = any(kind.unassigned for kind in kinds) and any(kind.sets for kind in kinds)
@@ -76,11 +81,18 @@ class LosslessEncoder:
         return decoder(self._annotation, self._info)
 
     def encode(self, value: Any) -> bytes | None:
-        """Returns the encoded value, or None if it may need a conversion or be invalid."""
+        """Returns the encoded value, or None if it may need a conversion or be invalid. Raises `MemoryError` if the
+        process cannot afford it.
+        """
         try:
-            if not self.accepts(value):
+            size = self.accepts(value)
+            if not size:
                 return None
-            data = self._encode(value)
+            if size <= SMALL_SIZE:
+                data = self._encode_small(value)
+            else:
+                check_room(size)
+                data = self._encode(value)
             if self._has_hooks and not self._survives_hooks(data):
                 return None
             return data
@@ -90,7 +102,7 @@ class LosslessEncoder:
     def _survives_hooks(self, data: bytes) -> bool:
         """Two accepted values are identical if their encodings are equal."""
         decoded = self._decode(data)
-        return self.accepts(decoded) and self._encode(decoded) == data
+        return self.accepts(decoded) > 0 and self._encode(decoded) == data
 
 
 def is_lossless(info: seen.Type, value: Any) -> bool:
@@ -98,45 +110,56 @@ def is_lossless(info: seen.Type, value: Any) -> bool:
     is_flat = type(value) in _SCALARS.values() or isinstance(value, enum.Enum)
     is_empty = type(value) in (list, tuple, dict, set, frozenset) and not value
     try:
-        return (is_flat or is_empty) and _as_test(_check_of(info, 1))(value) and bool(_encode(value))
+        return (is_flat or is_empty) and _as_test(_check_of(info, 1))(value) > 0 and bool(_encode(value))
     except _CODEC_ERRORS:
         return False
 
 
-def _reject(value: Any) -> bool:
-    return False
+def _reject(value: Any) -> int:
+    return 0
 
 
 class _Check(NamedTuple):
-    """A value passes if its class is in `classes`, or else if it passes `test`. Containers and
-    records look at `classes` themselves, which saves a call for most values.
+    """A value passes if its class is `text` or in `classes`, or else if it passes `test`. Containers
+    and records look at the class themselves, which saves a call for most values.
     """
 
+    #: Classes whose values are all small.
     classes: frozenset[type] = frozenset()
     test: _Test = _reject
+    #: `str` or `bytes`.
+    text: type[Any] | None = None
     #: Tests all items of a container without a call for each, if that is possible.
     test_of_all: _Test | None = None
 
 
 def _as_test(check: _Check) -> _Test:
-    classes, test, _ = check
-    if not classes:
+    classes, test, text, _ = check
+    if not classes and text is None:
         return test
-    return lambda value: type(value) in classes or test(value)
+    return lambda value: 1 + len(value) if type(value) is text else type(value) in classes or test(value)
 
 
-def _as_test_of_all(check: _Check) -> Callable[[Iterable[Any]], bool]:
-    classes, test, test_of_all = check
+def _as_test_of_all(check: _Check, cls: type[Any]) -> _Test:
+    """Returns a test for a container of exactly this class. It tests the items that iteration yields."""
+    classes, test, text, test_of_all = check
     if test_of_all is not None:
-        return test_of_all
-    if test is _reject:
-        return lambda values: classes.issuperset(map(type, values))
+        return lambda values: type(values) is cls and test_of_all(values)
+    if test is _reject and text is None:
+        return lambda values: type(values) is cls and classes.issuperset(map(type, values)) and 1 + len(values)
 
-    def all_pass(values: Iterable[Any]) -> bool:
-        for value in values:  # noqa: SIM110  (a loop is faster than `all`)
-            if type(value) not in classes and not test(value):
-                return False
-        return True
+    def all_pass(values: Any) -> int:
+        if type(values) is not cls:
+            return 0
+        size = 1 + len(values)
+        for item in values:
+            if type(item) is text:
+                size += len(item)
+            elif type(item) not in classes:
+                if not (inner := test(item)):
+                    return 0
+                size += inner
+        return size
 
     return all_pass
 
@@ -155,7 +178,7 @@ def _check_of(info: Any, depth: int, in_model: bool = False) -> _Check:
     if isinstance(info, seen.LiteralType):
         return _literal_check(info.values)
     if isinstance(getattr(info, "cls", None), JsonType):
-        return _Check(JSON_SCALARS, partial(is_json, depth=min(depth, info.cls.depth)))
+        return _Check(JSON_SCALARS - {str}, partial(json_size, depth=min(depth, info.cls.depth)), str)
     if depth == 0:
         return _Check()
     return _Check(test=_container_test(info, depth - 1, in_model or isinstance(info, ModelType)))
@@ -171,9 +194,9 @@ def _union_check(info: seen.UnionType, depth: int, in_model: bool) -> _Check:
     checks = [_check_of(one, depth, in_model) for one in members]
     classes = frozenset(cls for check in checks for cls in check.classes)
     tests = [check.test for check in checks if check.test is not _reject]
-    if not tests:
-        return _Check(classes)
-    return _Check(classes, reduce(_either, tests))
+    texts = list(dict.fromkeys(check.text for check in checks if check.text is not None))
+    tests += [_as_test(_Check(text=text)) for text in texts[1:]]
+    return _Check(classes, reduce(_either, tests) if tests else _reject, texts[0] if texts else None)
 
 
 def _either(first: _Test, second: _Test) -> _Test:
@@ -184,21 +207,33 @@ def _either(first: _Test, second: _Test) -> _Test:
 
 
 def _scalar_check(cls: type, limits: dict[str, Any]) -> _Check:
+    if cls in (str, bytes):
+        check = _Check(text=cls)
+    elif cls is Decimal:
+        check = _Check(test=lambda value: type(value) is Decimal and decimal_size(value))
+    else:
+        check = _Check(frozenset((cls,)))
     if not limits:
-        return _Check(frozenset((cls,)))
+        return check
+
     constrained: Any = Annotated[cls, msgspec.Meta(**limits)]
     decode = msgpack.Decoder(list[constrained]).decode
+    have_class = _as_test_of_all(check, tuple)
 
-    def meet_constraints(values: tuple[Any, ...]) -> bool:
+    def meet_constraints(values: tuple[Any, ...]) -> int:
+        size = have_class(values)
+        if size > SMALL_SIZE:
+            check_room(size)
         try:
-            decode(_encode(values))
+            if size:
+                decode(_encode_small(values) if size <= SMALL_SIZE else _encode(values))
         except _CODEC_ERRORS:
-            return False
-        return True
+            return 0
+        return size
 
     return _Check(
         test=lambda value: type(value) is cls and meet_constraints((value,)),
-        test_of_all=lambda values: {cls}.issuperset(map(type, values)) and meet_constraints(tuple(values)),
+        test_of_all=lambda values: meet_constraints(tuple(values)),
     )
 
 
@@ -229,7 +264,7 @@ def _enum_check(cls: type[enum.Enum]) -> _Check:
         return _Check()
     return _Check(
         test=lambda value: id(value) in members,
-        test_of_all=lambda values: members.issuperset(map(id, values)),
+        test_of_all=lambda values: members.issuperset(map(id, values)) and 1 + len(values),
     )
 
 
@@ -239,10 +274,11 @@ def _literal_check(literals: tuple[Any, ...]) -> _Check:
     def is_allowed(value: Any) -> bool:
         return value in by_class.get(type(value), ())
 
-    def are_allowed(values: Collection[Any]) -> bool:
+    def are_allowed(values: Collection[Any]) -> int:
+        size = 1 + len(values)
         if len(set(map(type, values))) == 1 and is_allowed(next(iter(values))):
             values = set(values)
-        return all(map(is_allowed, values))
+        return all(map(is_allowed, values)) and size
 
     return _Check(test=is_allowed, test_of_all=are_allowed)
 
@@ -253,10 +289,10 @@ def _literal_check(literals: tuple[Any, ...]) -> _Check:
 def _container_test(info: Any, depth: int, in_model: bool) -> _Test:
     if type(info) in _SEQUENCES:
         items = _check_of(info.item_type, depth, in_model)
-        return _with_length_limits(info, _items_test(_SEQUENCES[type(info)], items))
+        return _with_length_limits(info, _as_test_of_all(items, _SEQUENCES[type(info)]))
     if type(info) in _SETS:
         items = _set_item_check(_check_of(info.item_type, depth, in_model))
-        return _with_length_limits(info, _items_test(_SETS[type(info)], items))
+        return _with_length_limits(info, _as_test_of_all(items, _SETS[type(info)]))
     if isinstance(info, seen.DictType):
         return _with_length_limits(info, _dict_test(info, depth, in_model))
     if isinstance(info, seen.TupleType):
@@ -282,17 +318,17 @@ def _with_length_limits(info: Any, test: _Test) -> _Test:
         return test
     shortest = limits.get("min_length", 0)
     longest = limits.get("max_length", inf)
-    return lambda value: test(value) and shortest <= len(value) <= longest
+
+    def has_allowed_length(value: Any) -> int:
+        size = test(value)
+        return size if size and shortest <= len(value) <= longest else 0
+
+    return has_allowed_length
 
 
 def _set_item_check(check: _Check) -> _Check:
     """Narrows a check to the sets that `identical` compares. A caller sorts any other set."""
-    return _Check((check.classes & EXACT_EQUALITY_TYPES) - {bool})
-
-
-def _items_test(cls: type[Any], item_check: _Check) -> _Test:
-    all_pass = _as_test_of_all(item_check)
-    return lambda value: type(value) is cls and all_pass(value)
+    return _Check((check.classes & EXACT_EQUALITY_TYPES) - {bool}, text=check.text)
 
 
 def _dict_test(info: seen.DictType, depth: int, in_model: bool) -> _Test:
@@ -300,58 +336,81 @@ def _dict_test(info: seen.DictType, depth: int, in_model: bool) -> _Test:
     if any(isinstance(one, (seen.DataclassType, seen.StructType)) for one in key_types):
         return _reject  # a map in a key cannot be decoded without its type
 
-    keys_pass = _as_test_of_all(_check_of(info.key_type, depth, in_model))
-    values_pass = _as_test_of_all(_check_of(info.value_type, depth, in_model))
-    return lambda value: type(value) is dict and keys_pass(value) and values_pass(value.values())
+    keys_pass = _as_test_of_all(_check_of(info.key_type, depth, in_model), dict)
+    values_pass = _as_test_of_all(_check_of(info.value_type, depth, in_model), type({}.values()))
+
+    def entries_pass(value: Any) -> int:
+        keys = keys_pass(value)
+        values = keys and values_pass(value.values())
+        return values and keys + values
+
+    return entries_pass
 
 
 def _tuple_test(cls: type[Any], checks: list[_Check]) -> _Test:
-    positions = [(index, check.classes, check.test) for index, check in enumerate(checks)]
+    positions = [(index, check.classes, check.test, check.text) for index, check in enumerate(checks)]
+    count = len(positions)
 
-    def items_pass(value: Any) -> bool:
-        if type(value) is not cls or len(value) != len(positions):
-            return False
-        for index, classes, test in positions:
+    def items_pass(value: Any) -> int:
+        if type(value) is not cls or len(value) != count:
+            return 0
+        size = 1 + count
+        for index, classes, test, text in positions:
             item = value[index]
-            if type(item) not in classes and not test(item):
-                return False
-        return True
+            if type(item) is text:
+                size += len(item)
+            elif type(item) not in classes:
+                if not (inner := test(item)):
+                    return 0
+                size += inner
+        return size
 
     return items_pass
 
 
 def _typed_dict_test(checks: dict[str, _Check], required: set[str]) -> _Test:
-    def entries_pass(value: Any) -> bool:
+    fields = {name: (check.classes, check.test, check.text) for name, check in checks.items()}
+
+    def entries_pass(value: Any) -> int:
         if type(value) is not dict:
-            return False
+            return 0
+        size = 1 + len(value)
         for key, item in value.items():
-            if type(key) is not str or key not in checks:
-                return False
-            classes, test, _ = checks[key]
-            if type(item) not in classes and not test(item):
-                return False
-        return len(value) == len(checks) or required <= value.keys()
+            if type(key) is not str or key not in fields:
+                return 0
+            classes, test, text = fields[key]
+            if type(item) is text:
+                size += len(item)
+            elif type(item) not in classes:
+                if not (inner := test(item)):
+                    return 0
+                size += inner
+        return size if len(value) == len(fields) or required <= value.keys() else 0
 
     return entries_pass
 
 
 def _attributes_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
     """The `__dict__` must have exactly the fields. msgspec omits a default that only the class has."""
-    fields = [(name, check.classes, check.test) for name, check in checks.items()]
+    fields = [(name, check.classes, check.test, check.text) for name, check in checks.items()]
     count = len(fields)
 
-    def attributes_pass(value: Any) -> bool:
+    def attributes_pass(value: Any) -> int:
         if type(value) is not cls:
-            return False
-        attributes = value.__dict__
+            return 0
+        attributes, size = value.__dict__, 1 + count
         try:
-            for name, classes, test in fields:
+            for name, classes, test, text in fields:
                 item = attributes[name]
-                if type(item) not in classes and not test(item):
-                    return False
+                if type(item) is text:
+                    size += len(item)
+                elif type(item) not in classes:
+                    if not (inner := test(item)):
+                        return 0
+                    size += inner
         except KeyError:
-            return False
-        return len(attributes) == count
+            return 0
+        return size if len(attributes) == count else 0
 
     return attributes_pass
 
@@ -360,25 +419,32 @@ def _model_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
     attributes_pass = _attributes_test(cls, checks)
     names = set(checks)
 
-    def model_passes(value: Any) -> bool:
-        return attributes_pass(value) and value.__pydantic_fields_set__ <= names and not value.__pydantic_extra__
+    def model_passes(value: Any) -> int:
+        size = attributes_pass(value)
+        return size if size and value.__pydantic_fields_set__ <= names and not value.__pydantic_extra__ else 0
 
     return model_passes
 
 
 def _slots_test(cls: type[Any], checks: dict[str, _Check]) -> _Test:
-    fields = [(name, check.classes, check.test) for name, check in checks.items()]
+    fields = [(name, check.classes, check.test, check.text) for name, check in checks.items()]
+    empty_size = 1 + len(fields)
 
-    def slots_pass(value: Any) -> bool:
+    def slots_pass(value: Any) -> int:
         if type(value) is not cls:
-            return False
+            return 0
+        size = empty_size
         try:
-            for name, classes, test in fields:
+            for name, classes, test, text in fields:
                 item = getattr(value, name)
-                if type(item) not in classes and not test(item):
-                    return False
+                if type(item) is text:
+                    size += len(item)
+                elif type(item) not in classes:
+                    if not (inner := test(item)):
+                        return 0
+                    size += inner
         except AttributeError:
-            return False
-        return True
+            return 0
+        return size
 
     return slots_pass

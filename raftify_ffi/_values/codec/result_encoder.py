@@ -4,17 +4,17 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
-from msgspec import msgpack
 
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
 from ..._util.canonical import SETS, ordered
+from ..._util.large_values import check_room, size_of
 from ..types.annotations import Kind
 from ..types.table_types import TableBacked
-from .coders import encoder
+from .coders import safe_encoder
 from .compare import identical, loss
 from .value_codec import Codec, is_exact, types_in
 
-_encode: Final = msgpack.Encoder().encode
+_encode: Final = safe_encoder(models=False)
 
 
 class ResultEncoder:
@@ -38,6 +38,7 @@ class ResultEncoder:
 
     def _convert(self, value: Any, state: Any) -> bytes:
         """Converts a value to the declared type, or raises."""
+        check_room(size_of(value))
         data = self._convert_simple(value)
         if data is not None:
             return data
@@ -76,7 +77,7 @@ class ResultEncoder:
     def _convert_exactly(self, value: Any, is_strict: bool, may_have_sets: bool = True) -> bytes:
         # Only queries may return numpy's numbers. A command that returns one fails, and old entries must
         # replay to that result.
-        encode = encoder(models=self._kind.models, numpy=bool(RUNNING.asks))
+        encode = safe_encoder(models=self._kind.models, numpy=bool(RUNNING.asks))
         data, decoded = self._codec.round_trip(value, keep_ints=False, encoder=encode)
 
         if not identical(value, decoded):

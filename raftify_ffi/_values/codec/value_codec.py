@@ -21,7 +21,7 @@ from ..types.additions import fill, strip, unknown_items_in
 from ..types.annotations import Kind
 from ..types.defaults import constant_default, encode_default
 from ..types.type_info import annotation_of, type_info
-from .coders import Decode, Encode, decoder, encoder
+from .coders import Decode, Encode, decoder, safe_encoder
 from .complete import CompletenessCheck
 from .exact_decoding import StoredDecoder
 from .lossless import LosslessEncoder
@@ -58,7 +58,7 @@ class Codec:
         self._kind = kind
         self._strict = decoder(kind.annotation, kind.info)
         self._lenient = decoder(kind.annotation, kind.info, strict=False)
-        self._encode = encoder(models=kind.models)
+        self._encode = safe_encoder(models=kind.models)
         self._stored: dict[bool, StoredDecoder] = {}
         self._marked: StoredDecoder | None = None
         self.lossless = LosslessEncoder(kind.annotation, kind.info, [kind])

@@ -29,7 +29,7 @@ class JsonType(type):
 
     def __instancecheck__(cls, value: object) -> bool:
         """Raises instead of returning False, so that the decoder's error has the reason."""
-        if is_json(value, min(cls.depth, _QUICK_DEPTH)):
+        if json_size(value, min(cls.depth, _QUICK_DEPTH)):
             return True
 
         level = [value]
@@ -56,21 +56,32 @@ def json_type(depth: int) -> Any:
     )
 
 
-def is_json(value: Any, depth: int) -> bool:
-    """Whether the value is valid `Json` with at most `depth` levels."""
+def json_size(value: Any, depth: int) -> int:
+    """Returns the size of valid `Json` with at most `depth` levels (`large_values.py`), and 0 for any other value."""
+    size = 1
     if type(value) is list:
         items = value
-    elif type(value) is dict and {str}.issuperset(map(type, value)):
+    elif type(value) is dict:
         items = value.values()  # type: ignore[assignment]
+        for key in value:
+            if type(key) is not str:
+                return 0
+            size += len(key)
+    elif type(value) is str:
+        return size + len(value)
     else:
-        return type(value) in JSON_SCALARS
+        return int(type(value) in JSON_SCALARS)
 
     if depth == 0:
-        return False
-    for item in items:  # noqa: SIM110  (a loop is faster than `all`)
-        if type(item) not in JSON_SCALARS and not is_json(item, depth - 1):
-            return False
-    return True
+        return 0
+    for item in items:
+        if type(item) is str:
+            size += len(item)
+        elif type(item) not in JSON_SCALARS:
+            if not (inner := json_size(item, depth - 1)):
+                return 0
+            size += inner
+    return size + len(value)
 
 
 def _items_of(values: list[Any]) -> list[Any]:

@@ -15,13 +15,14 @@ from msgspec import Meta, msgpack
 from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
+from ..._util.large_values import safe_encode
 from ..._values.codec.validation import contents
 
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
 Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
 
-_encode: Final = msgpack.Encoder().encode
+_encode: Final = safe_encode(msgpack.Encoder())
 _decode: Final = msgpack.Decoder().decode
 _PLAIN_TYPES: Final = frozenset((str, int, bytes, bool, type(None)))
 _ALLOWED_TYPES: Final = _PLAIN_TYPES | {float, list, tuple, dict}

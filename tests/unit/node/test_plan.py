@@ -5,9 +5,10 @@ from pathlib import Path
 import pytest
 
 from raftify_ffi import Config
-from raftify_ffi._capacity.host import cgroup_limits, mapped_limits
+from raftify_ffi._capacity.host import mapped_limits
 from raftify_ffi._capacity.plan import DiskPlan, MemoryPlan
 from raftify_ffi._ffi.config import NativeConfig
+from raftify_ffi._util.resident_memory import cgroup_limits
 
 MIB = 1 << 20
 #: Every MiB up to 20 GiB, where the last share has reached its maximum, and then steps of 1% up to 1 PiB.
