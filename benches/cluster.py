@@ -145,6 +145,12 @@ def cpu_seconds(pid: int) -> float:
         return 0.0
 
 
+def busy_seconds() -> float:
+    """Returns the CPU time that the whole machine has used so far."""
+    user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
+
+
 class Node:
     """One process. If its directory exists already, the node starts again in it."""
 

@@ -61,7 +61,7 @@ async def serve(cls: type[Any], answer: Callable[..., Awaitable[Any]]) -> None:
     peers = {int(peer_id): address for peer_id, address in json.loads(sys.argv[3]).items()}
     config = Config(log_dir=directory, request_timeout=120, hung_program=120, raft_config=RaftConfig(election_tick=30))
     async with Raft.build(node_id, peers[node_id], cls(), config, peers) as raft:
-        await raft.wait_for(ready=True, timeout=120)
+        await raft.wait_for(ready=True, timeout=600)
         while request := (await asyncio.to_thread(sys.stdin.readline)).strip():
             print(json.dumps(await answer(raft, cls, request)), flush=True)
 
@@ -84,15 +84,27 @@ async def answer(raft: Raft[Any], cls: type[AtomicShop], request: str) -> Any:
 
 
 class Nodes:
-    def __init__(self, name: str, stack: ExitStack, program: str = __file__) -> None:
-        peers = json.dumps({node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(free_ports(3), start=1)})
-        self._processes = {}
-        for node_id in (1, 2, 3):
-            arguments = [sys.executable, program, name, str(node_id), peers, str(DATA / name)]
-            process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-            self._processes[node_id] = stack.enter_context(process)
-            stack.callback(process.kill)
+    def __init__(
+        self, name: str, stack: ExitStack, program: str = __file__, python: str = sys.executable, size: int = 3
+    ) -> None:
+        ports = free_ports(size)
+        peers = json.dumps({node_id: f"127.0.0.1:{port}" for node_id, port in enumerate(ports, start=1)})
+        directory = str(DATA / f"{name}-{ports[0]}")
+        self._stack = stack
+        self._commands = {one: [python, program, name, str(one), peers, directory] for one in range(1, size + 1)}
+        self._processes = {node_id: self._start(node_id) for node_id in self._commands}
         self.leader = self.ask(1, "leader")
+
+    def _start(self, node_id: int) -> subprocess.Popen[str]:
+        process = subprocess.Popen(self._commands[node_id], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
+
+    def restart(self, node_id: int) -> None:
+        """Stops a node gracefully, and starts it again."""
+        self._processes[node_id].communicate()
+        self._processes[node_id] = self._start(node_id)
 
     def ask(self, node_id: int, request: str) -> Any:
         process = self._processes[node_id]
@@ -101,12 +113,17 @@ class Nodes:
 
     def cpu_seconds(self, workload: str, calls: int = ROWS) -> tuple[float, float]:
         """Returns the time of one call on the leader, and on a follower."""
+        _, leader, follower = self.run(workload, calls)
+        return leader, follower
+
+    def run(self, workload: str, calls: int) -> tuple[Any, float, float]:
+        """Returns the leader's answer, followed by the result of `cpu_seconds`."""
         before = {node_id: self.ask(node_id, "cpu") for node_id in self._processes}
-        self.ask(self.leader, workload)
+        answer = self.ask(self.leader, workload)
         used = {node_id: (self.ask(node_id, "cpu") - start) / calls for node_id, start in before.items()}
         if self.ask(1, "leader") != self.leader:
             raise SystemExit("bench: the leader has changed, so the figures do not count")
-        return used.pop(self.leader), statistics.mean(used.values())
+        return answer, used.pop(self.leader), statistics.mean(used.values())
 
 
 def measure() -> None:

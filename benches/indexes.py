@@ -7,7 +7,6 @@ unique, and its values are random. The calls take turns between the tables, and 
 
 import asyncio
 import copy
-import hashlib
 import os
 import random
 import shutil
@@ -21,7 +20,7 @@ from uuid import UUID
 
 from cluster import DATA
 from datastores import INFLIGHT, ROUNDS, Nodes, serve
-from orders import ORDER, Order
+from orders import ORDER, Order, id_of
 
 from raftify_ffi import Datastore, Raft, Table, Unique, command, query
 
@@ -33,10 +32,6 @@ ORDERS_PER_FILL = 2000
 CALLS = 2560
 LOOKUPS_IN_COMMAND = 4000
 TABLES = ("plain", "indexed")
-
-
-def id_of(number: int) -> UUID:
-    return UUID(bytes=hashlib.sha256(b"%d" % number).digest()[:16])
 
 
 class Shop(Datastore):

@@ -40,6 +40,16 @@ ORDER = Order(
 )
 
 
+def id_of(number: int) -> UUID:
+    """Returns an id that is as scattered as a random one."""
+    return UUID(int=number * 0x9E3779B97F4A7C15F39CC0605CEDC835 % (1 << 128))
+
+
+def new_order(key: int, customer: int) -> Order:
+    lines = [Line(f"item-{number}", number, Decimal("19.99")) for number in range(3)]
+    return Order(id_of(key), f"customer-{customer}", State.OPEN, ORDER.placed, lines)
+
+
 def summary(orders: Mapping[int, Order]) -> dict[str, int]:
     """Returns the answer to STATE. It counts only the orders that were decoded unchanged, apart from their notes."""
     keys = sorted(key for key, order in orders.items() if replace(order, note=None) == ORDER)

@@ -7,6 +7,7 @@ alternating windows.
     make bench BENCH="--atomic"
     make bench BENCH="--datastore"
     make bench BENCH="--indexes"
+    make bench BENCH="--rows --restart"
 
 A driver is one of ours, one for another library, or a folder with a program `node` (README.md). Figures are medians
 over the windows. The parentheses show ratios to the first driver in the same rounds: their median and interquartile
@@ -30,6 +31,7 @@ import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, delayed_ports, positive, table, take_turns
+lazy import datastore_rows  # it needs pydantic
 
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
 #: The drivers that run by default: hashicorp/raft first, to compare with if it can be built, then
@@ -175,6 +177,8 @@ def main() -> int:
     parser.add_argument(
         "--indexes", action="store_true", help="only the cost of an index, which a run without drivers includes"
     )
+    parser.add_argument("--rows", action="store_true", help="only a datastore's writes, with four kinds of rows")
+    parser.add_argument("--restart", action="store_true", help="only the restart of a datastore with two indexes")
     parser.add_argument(
         "--inflight",
         type=lambda text: [positive(number) for number in text.split(",")],
@@ -193,14 +197,19 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
-    measures_all = not (args.drivers or args.archive or args.records or args.atomic or args.datastore or args.indexes)
+    needs_no_driver = args.atomic or args.datastore or args.indexes or args.rows or args.restart
+    measures_all = not (args.drivers or args.archive or args.records or needs_no_driver)
     if args.atomic or measures_all:
         atomic.measure()
     if args.datastore or measures_all:
         datastores.measure()
     if args.indexes or measures_all:
         indexes.measure()
-    if args.atomic or args.datastore or args.indexes:
+    if args.rows:
+        datastore_rows.measure_calls()
+    if args.restart:
+        datastore_rows.measure_restart()
+    if needs_no_driver:
         return 0
 
     shutil.rmtree(DATA, ignore_errors=True)

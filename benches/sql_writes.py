@@ -6,7 +6,6 @@ With BENCH_OLDER_PYTHON, it also measures the release that this Python has. CPU 
 import argparse
 import json
 import os
-import shutil
 import statistics
 import subprocess
 import sys
@@ -15,8 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from builds import require_optimised_build
-from cluster import HERE, free_ports
-from kit.django_page import postgres_programs
+from cluster import HERE, busy_seconds, free_ports
+from postgres import start_postgres
 
 WORKLOADS = ("transaction", "django", "nested", "insert", "query")
 WRITERS = (1, 8)
@@ -38,34 +37,6 @@ def start_nodes(stack: ExitStack, directory: Path, python: str) -> str:
         functions = "--on-connect=raftify_ffi.contrib.django.db:add_functions"
         start(stack, directory, *serve, f"--id={number}", functions, errors=subprocess.DEVNULL)
     return f"raftify://{addrs[0]}?timeout=30"
-
-
-def start_postgres(stack: ExitStack, directory: Path) -> str:
-    if (programs := postgres_programs()) is None:
-        raise SystemExit("bench: install PostgreSQL from your system's packages")
-    ports, user = free_ports(3), None if os.geteuid() else "postgres"  # it does not run as root
-    if user:
-        shutil.chown(directory, user)
-
-    def run(program: str, *words: str) -> None:
-        subprocess.run(
-            [f"{programs}/{program}", *words], user=user, cwd=directory, check=True, stdout=subprocess.DEVNULL
-        )
-
-    url = f"postgresql://postgres@127.0.0.1:{ports[0]}"
-    run("initdb", "--no-sync", "--auth=trust", "--encoding=UTF8", "--username=postgres", "0")
-    for name, port in zip("012", ports):
-        if name != "0":
-            run("pg_basebackup", "--no-sync", "--checkpoint=fast", "--write-recovery-conf", "-d", url, "-D", name)
-        options = f"-p {port} -h 127.0.0.1 -k '' -c synchronous_standby_names='ANY 1 (*)'"
-        run("pg_ctl", "-D", name, "-l", f"{name}.log", "-o", options, "start")
-        stack.callback(run, "pg_ctl", "-D", name, "-m", "immediate", "stop")
-    return url
-
-
-def busy_seconds() -> float:
-    user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split()[1:8])
-    return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
 
 
 def window(writers: list[subprocess.Popen[str]], workload: str, seconds: float) -> tuple[float, float, float]:

@@ -1,6 +1,6 @@
 # The benchmarks, which benches/README.md describes. They run on the optimised wheel.
 
-.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-migrations bench-calls bench-disk bench-sql bench-busy bench-queries bench-parts plots
+.PHONY: bench bench-stress bench-scale bench-kit bench-startup bench-migrations bench-calls bench-disk bench-sql bench-postgres bench-busy bench-queries bench-parts plots
 
 RUN_BENCH = BENCH_PYTHON="$${BENCH_PYTHON:-$(OPTIMISED_BIN)/python}" $(OPTIMISED_BIN)/python
 
@@ -31,6 +31,10 @@ bench-disk: $(OPTIMISED) ## bench: measure what an SQL node writes for a backup,
 bench-sql: $(OPTIMISED) ## bench: compare SQL transactions with replicated PostgreSQL
 	@BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) --silent -C benches/peers clients
 	@$(RUN_BENCH) benches/sql_writes.py $(BENCH)
+
+bench-postgres: $(OPTIMISED) ## bench: compare an order service on a datastore with replicated PostgreSQL
+	@BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) --silent -C benches/peers clients
+	@$(RUN_BENCH) benches/against_postgres.py $(BENCH)
 
 bench-busy: $(OPTIMISED) ## bench: count how often a blocking call waits for the GIL, next to psycopg and redis-py
 	@BENCH_PYTHON=$(OPTIMISED_BIN)/python $(MAKE) --silent -C benches/peers clients

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -196,6 +197,32 @@ def test_a_datastore_is_compared_with_an_atomic_class(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     assert (done.stdout.count("| at most 1.6 |"), done.stdout.count("| at most 0.5 |")) == (2, 2), done.stdout
     assert not any(tmp_path.iterdir())
+
+
+def test_a_datastore_is_measured_with_each_kind_of_row(tmp_path: Path) -> None:
+    program = "import datastore_rows as rows; rows.ROUNDS, rows.CALLS = 1, 256; rows.measure_calls()"
+    done = run(["-c", program], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert (done.stdout.count("| store |"), done.stdout.count("| edit |")) == (4, 4), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
+def test_the_restart_of_a_datastore_is_compared_with_another_build(tmp_path: Path) -> None:
+    done = run(["run.py", "--restart"], tmp_path, BENCH_ORDERS="1000", BENCH_OLDER_PYTHON=sys.executable)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert re.search(r"1,000 orders and two indexes: [\d.]+ \([\d.]+\)", done.stdout), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
+def test_a_datastore_is_compared_with_postgres(tmp_path: Path) -> None:
+    if not shutil.which("initdb") and not any(Path("/usr/lib/postgresql").glob("*/bin/initdb")):
+        pytest.skip("PostgreSQL is not installed")
+    clients = ["make", "--silent", "-C", BENCHES / "peers", "clients", f"BENCH_PYTHON={sys.executable}"]
+    subprocess.run(clients, check=True, timeout=PATIENCE)
+
+    done = run(["against_postgres.py", "--rows", "400", "--windows", "1", "--secs", "0.05"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert (done.stdout.count("| Datastore |"), done.stdout.count("| PostgreSQL |")) == (14, 14), done.stdout
 
 
 def stress_figures(arguments: list[str], data: Path, **environment: str) -> dict[tuple[str, str], float]:
