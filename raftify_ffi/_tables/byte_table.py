@@ -24,6 +24,8 @@ from .._capacity.ledger import Account
 from .._values.types.table_types import TableBacked
 
 _START: Final = b"\0\xc1"
+#: For `entry_sorter.py`.
+ENTRY_START: Final = _START
 _VALUE: Final = b"\0\xf5"
 #: A zero byte in a key. It sorts above `_VALUE`.
 _ZERO: Final = b"\0\xf6"
@@ -299,7 +301,7 @@ class ByteTable(TableBacked, Account):
         """Appends entries, several times faster than `put`. Raises `ValueError` unless their keys are ascending, and
         above all keys of the table.
         """
-        last, added = next(self.scan(reverse=True), (None,))[0], []
+        last, entries = next(self.scan(reverse=True), (None,))[0], list(entries)
         large: dict[bytes, bytes] = {}
         for key, value in entries:
             if last is not None and key <= last:
@@ -307,10 +309,10 @@ class ByteTable(TableBacked, Account):
             last = key
             if len(value) > _MAX_INLINE_BYTES:
                 large[key] = value
-                added.append(key.replace(b"\0", _ZERO) + _VALUE + _LARGE)
-            else:
-                added.append(key.replace(b"\0", _ZERO) + _VALUE + value.replace(ESCAPED_BYTE, _ESCAPE))
+        self.extend_encoded(encode_entries(entries), large)
 
+    def extend_encoded(self, added: list[bytes], large: dict[bytes, bytes]) -> None:
+        """Like `extend`, for results of `encode_entries` and their large values. It does not check their order."""
         tail = _START.join((*added, b""))
         self._length += len(added)
         self.resize(self.size + _PAGE_FACTOR * len(tail) + _large_size([large]))
@@ -380,6 +382,16 @@ class ByteTable(TableBacked, Account):
         self._owns_large[number : number + 2] = [bool(large)]
         del self._bounds[number]
         self._split(number)
+
+
+def encode_entries(entries: Iterable[tuple[bytes, bytes]]) -> list[bytes]:
+    """Returns the entries as a page has them, without their `START`."""
+    return [
+        key.replace(b"\0", _ZERO)
+        + _VALUE
+        + (_LARGE if len(value) > _MAX_INLINE_BYTES else value.replace(ESCAPED_BYTE, _ESCAPE))
+        for key, value in entries
+    ]
 
 
 def end_of_prefix(prefix: bytes) -> bytes | None:

@@ -1,15 +1,17 @@
 """The entries of a table's indexes. They follow every write to its rows, including the writes of an undo."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ..._tables.byte_table import ByteTable
+from ..._tables.entry_sorter import EntrySorter
 from ..._values.codec.zones import MissingZone
 from .row_reader import ROW_ERRORS, RowReader
 
 _ROWS_PER_STEP: Final = 64
+_ENTRIES_PER_STEP: Final = 512
 #: The list keeps the old rows in memory.
 _MAX_LISTED_WRITES: Final = 4096
 _UNKNOWN_VALUE: Final = "it has a value that this release's type lacks"
@@ -68,22 +70,25 @@ class IndexEntries:
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """None stands for a missing row. It is safe to repeat a call that has been interrupted."""
+        _, is_unique, reader, _ = self.definition
         if old is not None:
-            if new is not None and self.definition.reader.have_same_values(old, new):
+            if new is not None and reader.have_same_values(old, new):
                 return
             self._remove(key, old)
         if new is None:
             return
 
-        _, is_unique, reader, _ = self.definition
         try:
             value, has_none = reader.read(new)
         except ROW_ERRORS as error:
-            self.failures[key] = str(error) if isinstance(error, MissingZone) else _UNKNOWN_VALUE
+            self._note_failure(key, error)
             return
         is_duplicate = is_unique and not has_none and self.entries.find_prefix(value) is not None
         if self.entries.put(value + key, b"%d" % len(key)) is None:
             self.duplicates += is_duplicate
+
+    def _note_failure(self, key: bytes, error: Exception) -> None:
+        self.failures[key] = str(error) if isinstance(error, MissingZone) else _UNKNOWN_VALUE
 
     def _remove(self, key: bytes, row: bytes) -> None:
         self.failures.pop(key, None)
@@ -96,15 +101,47 @@ class IndexEntries:
         self.duplicates, other.duplicates = other.duplicates, self.duplicates
         self.failures, other.failures = other.failures, self.failures
 
-    def build(self, rows: ByteTable) -> Iterator[None]:
-        """Works in short steps, between which the rows must not change."""
-        self.entries.clear()
-        self.duplicates, self.failures = 0, {}
+    def entries_for(self, rows: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Returns the entries that these rows need, and notes those that cannot have one."""
+        entries, read = [], self.definition.reader.read
+        for key, row in rows:
+            try:
+                entries.append((read(row)[0] + key, b"%d" % len(key)))
+            except ROW_ERRORS as error:
+                self._note_failure(key, error)
+        return entries
 
-        for some in batched(rows.scan(), _ROWS_PER_STEP):
-            for key, row in some:
-                self.update(key, None, row)
+    def count_duplicates(self, rows: ByteTable) -> Iterator[None]:
+        """Works in short steps."""
+        previous, must_be_unique = None, None
+        for some in batched(self.entries.scan(), _ENTRIES_PER_STEP):
+            for entry, key_length in some:
+                value = entry[: len(entry) - int(key_length)]
+                if value != previous:
+                    previous, must_be_unique = value, None
+                    continue
+                if must_be_unique is None:
+                    _, must_be_unique = self.value_of(rows.get(entry[len(value) :]))
+                self.duplicates += must_be_unique
             yield
+
+
+def _build(indexes: Sequence[IndexEntries], rows: ByteTable) -> Iterator[None]:
+    """Works in short steps, between which the rows must not change."""
+    sorters = {index: EntrySorter() for index in indexes}
+    for index in indexes:
+        index.entries.clear()
+        index.duplicates, index.failures = 0, {}
+
+    for some in batched(rows.scan(), _ROWS_PER_STEP):
+        for index, sorter in sorters.items():
+            yield from sorter.add(index.entries_for(some))
+            yield
+
+    for index, sorter in sorters.items():
+        yield from sorter.fill(index.entries)
+        if index.definition.is_unique:
+            yield from index.count_duplicates(rows)
 
 
 class TableIndexes:
@@ -132,9 +169,8 @@ class TableIndexes:
 
     def after_reset(self, rows: ByteTable) -> None:
         self._writes, self._flushing = [], []
-        for index in self._indexes:
-            for _ in index.build(rows):
-                pass
+        for _ in _build(self._indexes, rows):
+            pass
 
     def before_swap(self, other: ByteTable) -> None:
         """The objects stay with their table, because scans and the ledger refer to them."""
@@ -201,12 +237,11 @@ def attach_indexes(rows: ByteTable, definitions: list[IndexDefinition]) -> Itera
             index = indexes.by_fields[definition.fields]
             previous, index.definition = index.definition, definition
             if definition.places != previous.places:
-                yield from index.build(rows)
+                yield from _build([index], rows)
         return
 
     indexes = TableIndexes(definitions)
-    for index in indexes.by_fields.values():
-        yield from index.build(rows)
+    yield from _build(list(indexes.by_fields.values()), rows)
     rows.observer = indexes
 
 

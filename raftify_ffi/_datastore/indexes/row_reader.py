@@ -64,7 +64,9 @@ def _struct_for(record: Member, names: Sequence[str]) -> Any:
             fields.append((f"skipped{position}", msgspec.Raw, None))
 
     tag_field, tag = record.tag or (None, None)
-    return msgspec.defstruct("Row", fields, array_like=record.is_array, tag_field=tag_field, tag=tag, kw_only=True)
+    return msgspec.defstruct(
+        "Row", fields, array_like=record.is_array, tag_field=tag_field, tag=tag, kw_only=True, gc=False
+    )
 
 
 def _struct_field(field: Field, is_in_array: bool) -> Any:

@@ -266,7 +266,7 @@ async def test_a_default_for_a_required_field_builds_no_index_again(monkeypatch)
     await pair.restart(new.Queue)
     pair.follower = running
     with monkeypatch.context() as patch:
-        patch.delattr(IndexEntries, "build")  # it would block the event loop
+        patch.delattr(IndexEntries, "entries_for")  # it would block the event loop
         pair.call(new.Queue.put, 1, new.Job("new", 4))
 
     await pair.restart(without_rank.Queue)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from raftify_ffi import Replicated, Since, Table, command, kit, query
 from raftify_ffi._classes.size.size_walk import SizeWalk
-from raftify_ffi._tables import byte_table, field, ordered
+from raftify_ffi._tables import byte_table, entry_sorter, field, ordered
 from raftify_ffi._tables.byte_table import ByteTable
 from raftify_ffi._tables.keys import decode_float, encode_float, key_codec
 from raftify_ffi.kit._limiters import state as limits_state
@@ -384,6 +384,22 @@ def test_copies_of_a_byte_table_never_see_each_others_writes(seed: int) -> None:
         for table, model in zip(tables, models):
             assert (dict(table.scan()), table.get(key)) == (model, model.get(key))
             assert table.size == table.size_with_prefix(b"")
+
+
+@pytest.mark.parametrize("order", [list, sorted, lambda entries: sorted(entries, reverse=True)])
+@pytest.mark.parametrize("count", [0, 1, 600])
+def test_a_sorter_fills_a_table_as_single_writes_would(monkeypatch, order, count: int) -> None:
+    monkeypatch.setattr(entry_sorter, "_MAX_BUCKET_BYTES", 100)
+    draw, expected, table, sorter = random.Random(0), ByteTable(), ByteTable(), entry_sorter.EntrySorter()
+    keys = [bytes(draw.choices(b"\0\1\xc1\xf5\xf6", k=draw.choice([0, 1, 2, 3, 4, 150]))) for _ in range(count)]
+    entries = order({key: key[-3:] for key in keys}.items())
+    for key, value in entries:
+        expected.put(key, value)
+
+    steps = len([*sorter.add(entries), *sorter.fill(table)])
+    assert (list(table.scan()), len(table), table.size) == (list(expected.scan()), len(expected), expected.size)
+    assert all(table.get(key) == value for key, value in entries)
+    assert steps >= count // 10
 
 
 def test_large_values_are_copied_only_by_the_first_write_after_a_copy() -> None:
