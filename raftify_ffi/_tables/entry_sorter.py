@@ -1,7 +1,7 @@
 """`EntrySorter`: fills a `ByteTable` with unordered entries, several times faster than `put`.
 
-The entries wait in buckets, which are like long pages that nobody searches. So they need no more memory than the table
-will, and no step handles more than one bucket.
+It collects the encoded entries in buckets by key range, and sorts one bucket at a time. So they need about as much memory as
+the table will, and every step is short.
 """
 
 from bisect import bisect_right

@@ -27,7 +27,8 @@ _ADVICE: Final = "use several smaller values, or give the process more memory"
 
 TEXT_TYPES: Final = frozenset((str, bytes, bytearray))
 _SMALL_TYPES: Final = frozenset((type(None), bool, int, float))
-_SHORT_DECIMAL_BYTES: Final = Decimal().__sizeof__()
+#: It gives a short number the size 1.
+_DECIMAL_OVERHEAD: Final = Decimal().__sizeof__() - 1
 
 
 def check_room(size: int) -> None:
@@ -61,9 +62,9 @@ def safe_encode(encoder: msgspec.msgpack.Encoder | msgspec.json.Encoder) -> Call
     return encode
 
 
-def decimal_size(number: Decimal) -> int:
-    """Unlike `str`, this takes constant time."""
-    return 1 + number.__sizeof__() - _SHORT_DECIMAL_BYTES
+def decimal_size(value: Any) -> int:
+    """Returns 0 for any other value. Unlike `str`, it takes constant time."""
+    return value.__sizeof__() - _DECIMAL_OVERHEAD if type(value) is Decimal else 0
 
 
 def size_of(value: Any) -> int:

@@ -111,13 +111,12 @@ class _Result:
         #: Whether the decoder would fill in a missing field, even from a factory.
         self._hides_missing_fields = any(one.make_default is not None for one in fields)
         self._has_constraints = any(map(constraints, all_types(signature.result_kind.info)))
+        self.write: Callable[..., bytes] = self._write_unconstrained if self._has_constraints else self._write_exact
 
-    def write(self, value: Any, state: object) -> bytes:
+    def _write_unconstrained(self, value: Any, state: object) -> bytes:
         try:
             return self._write_exact(value, state)
         except msgspec.ValidationError:
-            if not self._has_constraints:
-                raise
             with suppress(TypeError, *_DECODING_ERRORS):
                 decoded = self._read_unconstrained(self._codec.encode(value))
                 if not loss(value, decoded):

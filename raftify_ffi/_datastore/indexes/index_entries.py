@@ -102,7 +102,7 @@ class IndexEntries:
         self.failures, other.failures = other.failures, self.failures
 
     def entries_for(self, rows: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Returns the entries that these rows need, and notes those that cannot have one."""
+        """Returns the entry for each row. A row that cannot be read is added to `failures` instead."""
         entries, read = [], self.definition.reader.read
         for key, row in rows:
             try:

@@ -135,8 +135,8 @@ class _Check(NamedTuple):
 
 def _as_test(check: _Check) -> _Test:
     classes, test, text, _ = check
-    if not classes and text is None:
-        return test
+    if text is None:
+        return (lambda value: type(value) in classes or test(value)) if classes else test
     return lambda value: 1 + len(value) if type(value) is text else type(value) in classes or test(value)
 
 
@@ -210,7 +210,7 @@ def _scalar_check(cls: type, limits: dict[str, Any]) -> _Check:
     if cls in (str, bytes):
         check = _Check(text=cls)
     elif cls is Decimal:
-        check = _Check(test=lambda value: type(value) is Decimal and decimal_size(value))
+        check = _Check(test=decimal_size)
     else:
         check = _Check(frozenset((cls,)))
     if not limits:
