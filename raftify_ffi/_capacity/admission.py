@@ -28,6 +28,8 @@ class WorkShare:
     def __init__(self, plan: MemoryPlan) -> None:
         self.plan = plan
         self.limit, self.small_result = plan.largest_read, plan.small_result
+        #: The memory for the rows that a datastore's command uses.
+        self.command_memory = plan.work
         #: The bytes that the holder of the turn has reserved. Any thread may read this.
         self.used = 0
         self.turn = threading.Lock()

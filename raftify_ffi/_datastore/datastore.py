@@ -3,12 +3,14 @@
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from .._classes.definition.replicated import Replicated, set_declared
+from .._classes.definition.replicated import Replicated, layout_of, set_declared
+from .._classes.definition.transactions import Transactions
 from .._context.moment import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, in_format
 from .._errors import InvalidArgument
 from .._formats import DATASTORE_FORMAT
 from .releases.retired import checked_entries
 from .rules import DatastoreRules
+lazy from .commands.transactions import datastore_transactions
 
 
 def read_only_error(where: str) -> InvalidArgument:
@@ -72,6 +74,9 @@ class Datastore(Replicated, atomic=True):
     def __raftify_call__(self, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
         """No datastore has run in an older format, so a direct call behaves the same on every thread."""
         return in_format(DATASTORE_FORMAT, super().__raftify_call__, function, arguments, named)
+
+    def __raftify_transactions__(self) -> Transactions:
+        return datastore_transactions(type(self).__name__, layout_of(type(self)))
 
     if not TYPE_CHECKING:  # hidden because type checkers would accept any arguments and attributes
 

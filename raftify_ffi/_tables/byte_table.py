@@ -54,6 +54,16 @@ def entry_size(key_length: int, value_length: int) -> int:
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
+def stored_size(key: bytes, value: bytes | None) -> float:
+    """Returns exactly what an entry adds to the size of a table. None stands for a missing one."""
+    if value is None:
+        return 0
+    inline = len(_START) + len(key) + key.count(0) + len(_VALUE)
+    if len(value) <= _MAX_INLINE_BYTES:
+        return _PAGE_FACTOR * (inline + len(value) + value.count(ESCAPED_BYTE))
+    return _PAGE_FACTOR * (inline + len(_LARGE)) + len(key) + len(value) + _LARGE_OVERHEAD_BYTES
+
+
 class WriteObserver(Protocol):
     """Keeps data that is derived from a table's entries, such as an index."""
 

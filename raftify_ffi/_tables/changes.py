@@ -29,7 +29,7 @@ MAX_IMMUTABLE_BYTES: Final = 128 << 20
 _IMMUTABLE_ROW_OVERHEAD_BYTES: Final = 512
 
 #: A row's object, its encoding while it is unchanged, and the bytes that it counts for.
-_HeldRow = tuple[Any, bytes, int]
+HeldRow = tuple[Any, bytes, int]
 
 
 class _TableChanges:
@@ -43,7 +43,7 @@ class _TableChanges:
         self.declared = table.declared
         #: This keeps its id in use.
         self.table = table
-        self.held: dict[bytes, _HeldRow] = {}
+        self.held: dict[bytes, HeldRow] = {}
         #: The first value of each key that has been written or may be, or None if the key was absent.
         self.previous: dict[bytes, bytes | None] = {}
         #: What the first `clear` has removed. Later writes need no entry in `previous`.
@@ -56,9 +56,6 @@ class _TableChanges:
         if self.cleared is None and key not in self.previous:
             self.previous[key] = self.rows.get(key)
 
-    def put(self, key: bytes, data: bytes) -> None:
-        self.rows.put(key, data)
-
     def store_rows(self) -> None:
         """Raises `TypeError` for an invalid row."""
         if not self.declared.has_mutable_rows:
@@ -67,7 +64,7 @@ class _TableChanges:
             data = self.declared.encode(value)
             if data != unchanged:
                 self.held[key] = value, data, size
-                self.put(key, data)
+                self.rows.put(key, data)
 
     def store_row(self, key: bytes) -> None:
         """Like `store_rows`, for one held row."""
@@ -102,8 +99,6 @@ class Changes:
     is_migration = False
     #: Stays true even if the method catches the error.
     is_too_large = False
-    #: Called by `commit` once the rows are stored. It may reject the transaction.
-    check_rows: Callable[[Changes], None] | None = None
     #: What the lookups in indexes have seen of the held rows (`_datastore/indexes/held_rows.py`).
     watched_rows: dict[Any, Any] | None = None
 
@@ -132,6 +127,13 @@ class Changes:
     @staticmethod
     def note_failed_row(table: TableBackedMapping[Any, Any], key: bytes, error: Exception) -> None:
         """Called with the row at which a migration has failed. Its error is a logged outcome, so this adds nothing."""
+
+    def before_pass_time(self) -> None:
+        """A datastore's draft rejects that call."""
+
+    def nested[F](self, method: Any, state: Any, bound: F) -> F:
+        """Returns what the transaction gets for a command or a query of an object. It runs as a part of the transaction."""
+        return bound
 
     def begin_again(self, fields: dict[str, Any]) -> None:
         """Forgets the changes, which have been committed."""
@@ -167,7 +169,7 @@ class Changes:
         data = changes.declared.encode(value)
         changes.save(key)
         if held is None or data != held[1]:
-            changes.put(key, data)
+            changes.rows.put(key, data)
 
         self._release(changes, key)
         size = len(key) + len(data)
@@ -192,6 +194,18 @@ class Changes:
             cleared = ByteTable()
             changes.rows.swap(cleared)
             changes.cleared = cleared
+
+    def before_scan(self, table: TableBackedMapping[Any, Any]) -> None:
+        """This and the next two let a datastore's draft prepare the table."""
+
+    def before_lookup(self, table: TableBackedMapping[Any, Any]) -> None:
+        pass
+
+    def before_size(self, table: TableBackedMapping[Any, Any]) -> None:
+        pass
+
+    def held_by(self, table: TableBackedMapping[Any, Any]) -> _TableChanges | None:
+        return self._tables.get(id(table))
 
     def before_copy(self, table: TableBackedMapping[Any, Any]) -> None:
         """Stores the changed rows early, so that the copy has them."""
@@ -278,8 +292,6 @@ class Changes:
         except TypeError as error:
             text = f"{self.where} was undone, because it left an invalid row: {error}"
             raise blame(self.where, TypeError(text)) from None
-        if self.check_rows is not None:
-            self.check_rows(self)
 
         try:
             for change in self.postponed:

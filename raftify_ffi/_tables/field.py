@@ -44,6 +44,7 @@ class TableType:
 
     def __init__(self, where: str, annotation: Any) -> None:
         self.where, self._annotation = where, annotation
+        self.field = where.rpartition(".")[2]
         self.cls: type[TableBackedMapping[Any, Any]] = typing.get_origin(annotation) or annotation
         if len(arguments := typing.get_args(annotation)) != 2:
             raise TypeError(f"{where}: a Table needs the types of its keys and values, as in Table[str, int]")

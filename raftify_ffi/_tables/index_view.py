@@ -80,6 +80,3 @@ class FieldIndexes(Protocol):
 
     def view(self, table: Any, fields: tuple[str, ...]) -> IndexView[Any, Any]:
         """Raises `TypeError` if no index has these fields."""
-
-    def check_unique(self, changes: Any, name: str) -> None:
-        """Raises `UniqueViolation` if a transaction has given a row of the table in this field a taken value."""

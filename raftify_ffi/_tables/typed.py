@@ -94,15 +94,29 @@ class Table[K, V](TableBackedMapping[K, V]):
             changes.before_copy(self)
         return super().__getstate__()
 
+    @property
+    def size(self) -> int:
+        """The memory that the contents need, in bytes. It is the same on every node."""
+        if (changes := RUNNING.changes) is not None:
+            changes.before_size(self)
+        return super().size
+
+    def _scan(
+        self, low: bytes = b"", high: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        if (changes := RUNNING.changes) is not None:
+            changes.before_scan(self)
+        return self._data.scan(low, high, reverse)
+
     def _log_use(self, key: bytes, data: bytes, value: V, *, is_write: bool) -> None:
         if RUNNING.row_log is not None:  # a scan may outlive its command
             RUNNING.row_log.add(RowUse(self._data, self._type, key, data, value, is_write))
 
     def __iter__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in self._data.scan())
+        return (self._type.key.decode(key) for key, _ in self._scan())
 
     def __reversed__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in self._data.scan(reverse=True))
+        return (self._type.key.decode(key) for key, _ in self._scan(reverse=True))
 
     def items(self) -> ItemsView[K, V]:
         """Returns a view of the keys and values, in order of key."""
@@ -143,7 +157,7 @@ class Table[K, V](TableBackedMapping[K, V]):
         declared = self._type
         low, high = encoded_range(declared, start, stop, prefix, reverse, after)
         decode_key, decode = declared.key.decode, declared.decode
-        rows = self._data.scan(low, high, reverse)
+        rows = self._scan(low, high, reverse)
         if RUNNING.changes is not None:
             return self._held_rows(rows)
         if RUNNING.row_log is not None and declared.has_mutable_rows:
@@ -162,7 +176,7 @@ class Table[K, V](TableBackedMapping[K, V]):
         """Like `scan`, but yields only the keys. It decodes no rows, so a command holds none."""
         decode_key = self._type.key.decode
         low, high = encoded_range(self._type, start, stop, prefix, reverse, after)
-        return (decode_key(key) for key, _ in self._data.scan(low, high, reverse))
+        return (decode_key(key) for key, _ in self._scan(low, high, reverse))
 
     def count(
         self, start: K | tuple[Any, ...] | None = None, stop: K | tuple[Any, ...] | None = None, *, prefix: Any = None

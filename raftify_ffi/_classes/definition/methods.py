@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Concatenate, Final, NamedTuple, overload
 
+from ..._context.moment import RUNNING
 from ..._util import introspect
 lazy from .signature import Signature
 
@@ -79,6 +80,11 @@ class Method[S, **P, R]:
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else self.function.__get__(instance)
 
+    def _on(self, instance: Any, bound: Callable[..., Any]) -> Any:
+        """A running transaction may want to know of the call."""
+        changes = RUNNING.changes
+        return bound if changes is None else changes.nested(self, instance, bound)
+
     if not TYPE_CHECKING:  # hidden so that type checkers reject the call themselves
 
         def __call__(self, *args: object, **kwargs: object) -> None:
@@ -112,7 +118,7 @@ class Command[S, **P, R](Method[S, P, R]):
     @overload
     def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
-        return self if instance is None else instance.raft._bound(self.function, instance)
+        return self if instance is None else self._on(instance, instance.raft._bound(self.function, instance))
 
 
 class Query[S, **P, R](Method[S, P, R]):
@@ -125,7 +131,7 @@ class Query[S, **P, R](Method[S, P, R]):
     @overload
     def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
-        return self if instance is None else self.function.__get__(instance)
+        return self if instance is None else self._on(instance, self.function.__get__(instance))
 
 
 @overload

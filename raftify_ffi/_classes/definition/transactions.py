@@ -37,7 +37,6 @@ class Transactions:
         self._shapes = {name: Shape(kind) for name, kind in layout.fields.items() if name not in layout.tables}
         #: For each field, the classes whose values need no check.
         self._always_valid = {name: _always_valid_classes(kind) for name, kind in layout.fields.items()}
-        self._indexes = {name: table.indexes for name, table in layout.tables.items() if table.indexes is not None}
 
     def run[T](
         self, where: str, state: Any, method: Callable[[Any, Any], T], argument: Any, limit: RowLimit | None = None
@@ -58,6 +57,7 @@ class Transactions:
     def run_between(self, state: Any, function: Callable[[], None]) -> None:
         """Commits the running transaction, calls a function that runs its own, and begins another one."""
         changes = RUNNING.changes
+        changes.before_pass_time()
         self.commit(state, changes)
         try:
             outside_transaction(function)
@@ -68,22 +68,18 @@ class Transactions:
         """Checks the assigned fields, and stores the changed rows. After an exception, the caller must undo."""
         if changes.is_too_large:
             raise changes.too_large_error()
+        self.check_fields(changes.where, state, changes.fields)
+        changes.commit(state.__dict__)
 
-        attributes, before = state.__dict__, changes.fields
+    def check_fields(self, where: str, state: Any, before: dict[str, Any]) -> None:
+        """Checks the attributes that differ from those in `before`."""
+        attributes = state.__dict__
         for name, old in before.items():
             value = attributes.get(name, _MISSING)
             if value is not old and type(value) not in self._always_valid.get(name, ()):
-                self._check_field(changes.where, state, name, value)
+                self._check_field(where, state, name, value)
         if len(attributes) != len(before):
-            self._check_new_attributes(changes.where, state, attributes.keys() - before.keys())
-
-        if self._indexes:
-            changes.check_rows = self._check_unique
-        changes.commit(attributes)
-
-    def _check_unique(self, changes: Changes) -> None:
-        for name, indexes in self._indexes.items():
-            indexes.check_unique(changes, name)
+            self._check_new_attributes(where, state, attributes.keys() - before.keys())
 
     def _check_new_attributes(self, where: str, state: Any, names: set[str]) -> None:
         if undeclared := names - self._layout.attributes:

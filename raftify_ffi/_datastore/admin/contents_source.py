@@ -38,7 +38,7 @@ class DatastoreSource:
         if not field.is_table:
             return FieldInfo(name, field.type, False, size=len(self._binding.encoded_fields()[name]))
 
-        rows, _ = self._binding.table(name)
+        rows = self._binding.table(name)._data
         indexes = [
             IndexInfo(list(fields), index.types, index.entries.definition.is_unique)
             for fields, index in self._indexes(name).items()
@@ -46,11 +46,12 @@ class DatastoreSource:
         return FieldInfo(name, field.type, True, len(rows), int(rows.size), indexes)
 
     def table(self, name: str) -> StoredTable:
-        rows, _ = self._binding.table(name)
+        rows = self._binding.table(name)._data
         return StoredTable(rows, indexes=self._indexes(name))
 
     def _indexes(self, name: str) -> dict[tuple[str, ...], _Index]:
-        rows, declared = self._binding.table(name)
+        table = self._binding.table(name)
+        rows, declared = table._data, table.declared
         if not (isinstance(declared, RowType) and isinstance(rows.observer, TableIndexes)):
             return {}
 

@@ -17,12 +17,10 @@ from ..._classes.definition.signature import wrong_call
 from ..._errors import UNKNOWN_VALUE, Refused
 from ..._formats import ADMIN_PREFIX
 from ..._tables.field import TableType
-from ..commands.undo import UndoLog
-from ..indexes.index_entries import TableIndexes, size_with_indexes
+from ..commands.draft import Draft
 from ..indexes.unique import check_unique
 from ..state.binding import Binding
-from ..state.contents import write_rows
-from ..state.log_entries import Entry, TableChange
+from ..state.log_entries import Entry
 from .repairs import (
     INVALID_ROW,
     MAX_UPSERTED_ROWS,
@@ -52,9 +50,9 @@ _decode_repair: Final = msgpack.Decoder(Repair).decode
 
 
 def run_repair(
-    call: bytes, class_name: str, binding: Binding, fields: dict[str, bytes], undo_log: UndoLog
+    call: bytes, class_name: str, binding: Binding, fields: dict[str, bytes], draft: Draft
 ) -> tuple[Entry, int]:
-    """Returns the entry and the state's growth. Whether it raises or not, its changes stay until they are rolled back.
+    """Returns the entry and the state's growth. The caller must then keep or undo its changes in the draft.
 
     `fields` has the encoded fields as the batch's earlier commands have left them.
     """
@@ -65,15 +63,12 @@ def run_repair(
     if isinstance(repair, SetField):
         return _set_field(repair, class_name, binding, fields)
 
-    table = _TableRepair(class_name, repair.table, binding)
-    undo_log.tables.append(table)
-    size_before = size_with_indexes(table.rows)
+    table = _TableRepair(class_name, repair.table, binding, draft)
     result = table.upsert(repair.rows) if isinstance(repair, UpsertRows) else table.change(repair)
 
-    changed = table.changed_rows()
-    changes = [TableChange(repair.table, False, changed)] if changed else []
-    entry = Entry(_COMMAND_NAMES[type(repair)], msgpack.encode(result), changes, {}, [])
-    return entry, math.ceil(size_with_indexes(table.rows) - size_before)
+    change = table.rows.change()
+    entry = Entry(_COMMAND_NAMES[type(repair)], msgpack.encode(result), [] if change is None else [change], {}, [])
+    return entry, math.ceil(table.rows.growth())
 
 
 def _set_field(repair: SetField, class_name: str, binding: Binding, fields: dict[str, bytes]) -> tuple[Entry, int]:
@@ -119,19 +114,17 @@ def repair_too_large(limit: int) -> Refused:
 class _TableRepair:
     """What one command does to one table."""
 
-    def __init__(self, class_name: str, name: str, binding: Binding) -> None:
+    def __init__(self, class_name: str, name: str, binding: Binding, draft: Draft) -> None:
         tables = {field.name: field for field in binding.schema.fields if field.is_table}
         if name not in tables:
             raise no_table(class_name, name, list(tables))
         key_type, row_type = tables[name].type[0].items
 
         self.where = f"{class_name}.{name}"
-        self.rows, self._declared = binding.table(name)
+        table = binding.table(name)
+        self.rows, self._declared = draft.use(table, name), table.declared
         self._key_check = KeyCheck(self.where, key_type)
         self._row_check = ValueCheck(f"{self.where}[…]", row_type)
-        #: The first and the newest row of each key that has been written. None stands for a missing one.
-        self._previous: dict[bytes, bytes | None] = {}
-        self._written: dict[bytes, bytes | None] = {}
 
     def change(self, repair: SetRow | MergeFields | DeleteRow) -> RowChange:
         before = self.rows.get(repair.key)
@@ -174,23 +167,13 @@ class _TableRepair:
 
     def _write(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
         """If it raises `UniqueViolation`, the row is unchanged."""
-        self._previous.setdefault(key, before)
-        write_rows(self.rows, {key: after})
+        self.rows.put(key, after)
         try:
-            if isinstance(indexes := self.rows.observer, TableIndexes):
-                check_unique(self.where, self.rows, indexes.with_duplicates(), [key], lambda _: before)
+            if self.rows.observer is not None:
+                check_unique(self.where, self.rows.get, self.rows.observer.with_duplicates(), [key], lambda _: before)
         except Refused:
-            write_rows(self.rows, {key: before})
+            self.rows.put(key, before)
             raise
-        self._written[key] = after
-
-    def changed_rows(self) -> dict[bytes, bytes | None]:
-        return {key: row for key, row in self._written.items() if row != self._previous[key]}
-
-    def undo(self) -> None:
-        if self.rows.is_damaged:  # writing the previous rows would not repair it
-            raise MemoryError(f"a write to {self.where} ran out of memory halfway")
-        write_rows(self.rows, self._previous)
 
 
 def _invalid(error: InvalidValue) -> Refused:

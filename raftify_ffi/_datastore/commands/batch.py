@@ -1,7 +1,7 @@
 """Runs the commands of one batch on the leader, and turns each into an entry or a rejection (S54, datastores).
 
-The commands write to the real tables, so each sees the changes of the earlier ones. All of them are undone before any
-other code runs. The engine prepares no further batch until this one is applied or discarded (S27, prepare step).
+The commands write to one draft, so each sees the changes of the earlier ones. The draft is dropped before any other code
+runs. The engine prepares no further batch until this one is applied or discarded (S27, prepare step).
 """
 
 import math
@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from msgspec import msgpack
 
@@ -25,15 +25,13 @@ from ..._machine.dispatch import Dispatcher
 from ..._machine.large_calls import checked_growth
 from ..._machine.view import MachineView
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
-from ..._tables.changes import RowLimit
 from ..._tables.keys import decode_float, decode_text
 from ..admin.repair_run import repair_too_large, run_repair
 from ..state.binding import ALARMS, Binding
-from ..state.log_entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
-from .command_changes import CommandChanges, entry_too_large
-from .field_checks import datastore_transactions
+from ..state.log_entries import AlarmChange, AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
 from .quota import BatchQuota
-from .undo import Savepoint, UndoLog
+from .size_limits import entry_too_large
+from .transactions import datastore_transactions
 
 #: The remaining commands wait for the next batch once this one has taken this long, or has this many bytes of entries.
 MAX_BATCH_SECONDS: Final = 0.02
@@ -44,6 +42,8 @@ _MAX_FAILURE_CHARS: Final = 500
 _CANCEL_BYTES: Final = 24
 #: An alarm whose handler needs another release is set again with this delay. While it is due, the clock would not rest.
 _ALARM_RETRY_SECONDS: Final = 5.0
+#: A table counts for less than this many times the bytes that its rows take in an entry.
+_MAX_TABLE_OVERHEAD: Final = 3
 
 _PASS_TIME: Final = Timed.pass_time.function
 
@@ -85,14 +85,15 @@ class BatchRun:
         self._state = machine.state
         self._moment: Moment = vars(machine.state)[RESERVED_ATTRIBUTE]
         self._layout = machine.interface.layout
-        self._transactions = datastore_transactions(type(machine.state).__name__, self._layout)
-        self._row_limit = RowLimit(rows=math.inf, size=machine.work.plan.work)
+        transactions = datastore_transactions(type(machine.state).__name__, self._layout)
+        self._draft = binding.new_draft(machine.state, transactions.check_fields, machine.work.command_memory)
         self._max_entry_bytes = machine.node_host.max_proposal_size
         self._quota = BatchQuota(machine, binding.contents.alarms, is_full=batch.full)
 
         self._ends_at = time.monotonic() + MAX_BATCH_SECONDS
         self._entry_bytes = 0
-        self._undo_log = UndoLog(machine.state)
+        #: The position of the running call in the batch.
+        self._position = 0
         #: The encoded fields as the accepted commands have left them.
         self._fields = binding.encoded_fields()
 
@@ -101,7 +102,6 @@ class BatchRun:
         moment, batch = self._moment, self._batch
         committed = moment.index, moment.now
         verdicts: list[Verdict] = []
-        start = self._undo_log.savepoint()
         moment.now = batch.time
         try:
             for self._position, (call, _) in enumerate(batch.proposals):
@@ -112,7 +112,7 @@ class BatchRun:
         finally:
             moment._entry = None
             moment.index, moment.now = committed
-            self._undo_log.roll_back(start)
+            self._draft.close()
 
         if waiting := len(batch.proposals) - len(verdicts):
             batch.wake()
@@ -126,20 +126,27 @@ class BatchRun:
         except (Refused, QuotaExceeded) as error:
             return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
 
-        before = self._undo_log.savepoint()
         verdict: Verdict | PassTime
         try:
-            verdict = self._run_call(call, before)
+            verdict = self._run_call(call)
         except BaseException as error:  # even `SystemExit`, because a retry would stop the next leader too
             verdict = self._rejection(error)
 
         if isinstance(verdict, PassTime):
             return self._report_time(verdict)
-        if not isinstance(verdict, bytes):
-            self._undo_log.roll_back(before)
+        if isinstance(verdict, bytes):
+            self._draft.keep()
+        else:
+            self._undo()
         return verdict
 
-    def _run_call(self, call: bytes, before: Savepoint) -> Verdict | PassTime:
+    def _undo(self) -> None:
+        try:
+            self._draft.undo()
+        except MemoryError:
+            self._ends_at = -math.inf  # the next batch has a new draft
+
+    def _run_call(self, call: bytes) -> Verdict | PassTime:
         if call.startswith(ADMIN_PREFIX):  # the engine checks the role only for the first bytes
             return self._run_repair(call)
 
@@ -148,16 +155,15 @@ class BatchRun:
             return PassTime(*signature.peek(arguments))
 
         self._batch.begin_call(self._position, signature.where)
-        changes, entry = self._run(signature.where, signature.run, arguments, before)
+        entry, growth = self._run(signature.where, signature.run, arguments)
         entry.command, entry.schema = self._binding.command_names[signature.function], self._schema
         data = self._encode(entry)
         if len(data) > self._max_entry_bytes:
             raise entry_too_large(signature.where, self._max_entry_bytes)
 
-        growth = self._growth_of(changes)
         if (objection := self._quota.objection(growth)) is not None:
             return objection
-        self._keep(changes, entry, growth)
+        self._count(entry, growth)
         return self._accept(data)
 
     def _encode(self, entry: Entry) -> bytes:
@@ -165,7 +171,8 @@ class BatchRun:
         return encode_entry(entry)
 
     def _run_repair(self, call: bytes) -> Verdict:
-        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self._undo_log)
+        self._draft.begin("a repair")
+        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self._draft)
         entry.schema = self._schema
         data = self._encode(entry)
         if len(data) > self._max_entry_bytes:
@@ -173,8 +180,7 @@ class BatchRun:
 
         if (objection := self._quota.objection(growth)) is not None:
             return objection
-        self._quota.add(growth, ())
-        self._fields |= entry.fields
+        self._count(entry, growth)
         return self._accept(data)
 
     def _command_of(self, call: bytes) -> tuple[Signature, Any]:
@@ -190,38 +196,49 @@ class BatchRun:
             raise wrong_call(f"{signature.where} handles alarms, and cannot be called")
         return signature, arguments
 
-    def _run(
-        self, where: str, method: Callable[[Any, Any], bytes], argument: Any, before: Savepoint
-    ) -> tuple[CommandChanges, Entry]:
-        """Runs a method as a transaction. Whether it raises or not, its changes stay until they are rolled back."""
-        _, attributes = before
-        changes = self._binding.new_changes(where, self._state, attributes, self._row_limit, self._undo_log)
+    def _run(self, where: str, method: Callable[[Any, Any], bytes], argument: Any) -> tuple[Entry, int]:
+        """Runs a method in the draft, and returns its entry and the state's growth. It must then be kept or undone."""
+        draft = self._draft
+        RUNNING.moment = self._moment
         try:
-            RUNNING.moment, RUNNING.changes = self._moment, changes
-            result = method(self._state, argument)
-            self._transactions.commit(self._state, changes)
-        except Exception:
-            if changes.unknown_value is not None:  # the command may have turned it into another error
-                raise changes.unknown_value from None
-            raise
+            entry = Entry("", draft.run(where, method, argument), [], {}, [*draft.alarms])
         finally:
-            RUNNING.moment = RUNNING.changes = None
-            changes.release_rows()
+            RUNNING.moment = None
 
-        if ALARMS in self._layout.parts and self._state.__dict__[ALARMS] is not changes.fields[ALARMS]:
-            raise TypeError(f"{where} was undone, because it replaces the alarms; cancel each of them instead")
-        tables = changes.changed_tables(self._layout, self._max_entry_bytes)
-        for change in tables:
-            if self._state.__dict__[change.table] is not changes.fields[change.table]:
-                self._binding.guard_table(change.table)
-        fields = changes.changed_fields(self._binding.field_types, self._fields)
-        return changes, Entry("", result, tables, fields, [*changes.alarms])
+        growth = self._add_tables(entry)
+        if draft.has_assigned_fields:
+            growth += self._add_fields(entry)
+        if draft.alarms:
+            growth += self._quota.growth_of_alarms(draft.alarms)
+        return entry, math.ceil(growth)
 
-    def _growth_of(self, changes: CommandChanges) -> int:
-        return math.ceil(changes.growth) + (self._quota.growth_of_alarms(changes.alarms) if changes.alarms else 0)
+    def _add_tables(self, entry: Entry) -> float:
+        growth = 0.0
+        for rows in self._draft.tables.values():
+            if rows.field is None:
+                continue
+            if rows.cleared is not None and rows.size > _MAX_TABLE_OVERHEAD * self._max_entry_bytes:
+                raise entry_too_large(self._draft.where, self._max_entry_bytes)
+            if (change := rows.change()) is not None:
+                entry.tables.append(change)
+                growth += rows.growth()
+        return growth
 
-    def _keep(self, changes: CommandChanges, entry: Entry, growth: int) -> None:
-        self._quota.add(growth, changes.alarms)
+    def _add_fields(self, entry: Entry) -> int:
+        draft = self._draft
+        if ALARMS in self._layout.parts and draft.attributes[ALARMS] is not draft.fields[ALARMS]:
+            raise TypeError(f"{draft.where} was undone, because it replaces the alarms; cancel each of them instead")
+
+        growth = 0
+        for name, declared in self._binding.field_types.items():
+            if draft.attributes[name] is not draft.fields[name]:
+                entry.fields[name] = draft.encode_field(name, declared, self._fields[name])
+                growth += len(entry.fields[name]) - len(self._fields[name])
+        return growth
+
+    def _count(self, entry: Entry, growth: int) -> None:
+        """Called for the changes of each accepted command or handler."""
+        self._quota.add(growth, cast("list[AlarmChange]", entry.alarms))
         self._fields |= entry.fields
 
     def _accept(self, data: bytes) -> bytes:
@@ -261,11 +278,11 @@ class BatchRun:
         for name in self._due_alarms():
             if name in self._quota.changed_alarms:
                 continue
-            before = self._undo_log.savepoint()
-            changes, effects, rejection = self._handle_alarm(name, before)
+            effects, growth, rejection = self._handle_alarm(name)
             size = len(self._encode(effects)) + len(name.encode()) + _CANCEL_BYTES
             if size > room and not is_first:
-                self._undo_log.roll_back(before)
+                if rejection is None:
+                    self._undo()
                 break
 
             room, is_first = room - size, False
@@ -275,9 +292,10 @@ class BatchRun:
             entry.tables += effects.tables
             entry.fields |= effects.fields
             self._quota.add(0, [ending])
-            if changes is not None:
-                self._keep(changes, effects, self._growth_of(changes))
-            if rejection is not None:
+            if rejection is None:
+                self._count(effects, growth)
+                self._draft.keep()
+            else:
                 text = str(rejection.cause) if is_postponed else rejection.text
                 failures.append(AlarmFailure(text[:_MAX_FAILURE_CHARS].encode(errors="replace").decode(), is_postponed))
             if time.monotonic() > self._ends_at:
@@ -294,21 +312,21 @@ class BatchRun:
         keys = (key for key, _ in islice(alarms._due.scan(), MAX_ALARMS_PER_COMMAND))
         return [decode_text(key[8:]) for key in keys if decode_float(key) <= alarms.passed]
 
-    def _handle_alarm(self, name: str, before: Savepoint) -> tuple[CommandChanges | None, Entry, Rejection | None]:
-        """Runs the handler. If that fails, it is undone, and the entry has no changes."""
+    def _handle_alarm(self, name: str) -> tuple[Entry, int, Rejection | None]:
+        """Runs the handler, and returns its changes and their growth. If it fails, it is undone, and the entry has no changes."""
         where = f"{type(self._state).__name__}.{ALARM_HANDLER}"
         self._batch.begin_call(self._position, where)
         try:
-            changes, effects = self._run(where, _call_handler, name, before)
+            effects, growth = self._run(where, _call_handler, name)
             if len(self._encode(effects)) + len(name.encode()) > self._max_entry_bytes:
                 raise entry_too_large(where, self._max_entry_bytes)
         except BaseException as error:
             rejection = self._rejection(error)
         else:
-            return changes, effects, None
+            return effects, growth, None
 
-        self._undo_log.roll_back(before)
-        return None, Entry("", b"", [], {}, []), rejection
+        self._undo()
+        return Entry("", b"", [], {}, []), 0, rejection
 
 
 def _call_handler(state: Timed, name: str) -> bytes:

@@ -20,10 +20,9 @@ class BatchQuota:
         self._machine = machine
         self._alarms = alarms
         self._is_full = is_full
-        #: Read before any command has changed the tables.
-        self._size = machine.state_size()
         self._growth = 0
-        self._has_read_quota = False
+        #: The committed size, once the quota has been read.
+        self._size: int | None = None
         #: The alarms that these commands have set or cancelled, each with whether it is set now.
         self.changed_alarms: dict[str, bool] = {}
 
@@ -43,8 +42,8 @@ class BatchQuota:
         if self._growth + growth <= _UNCHECKED_GROWTH_BYTES:
             return None
 
-        if not self._has_read_quota:
-            self._has_read_quota = True
+        if self._size is None:
+            self._size = self._machine.state_size()
             self._machine.node_host.refresh_quota()
         quota = self._machine.size.limit
         if quota is None or not self._machine.size.is_enforced:

@@ -9,7 +9,6 @@ from typing import Any, Final
 from msgspec import inspect as seen
 
 from ..._tables.byte_table import ByteTable
-from ..._tables.changes import Changes
 from ..._tables.index_markers import Index, Unique, quoted, reject_misplaced_index
 from ..._tables.typed import Table
 from ..._values.types.records import class_of
@@ -19,7 +18,6 @@ from .index_entries import IndexDefinition, TableIndexes, attach_indexes, indexe
 from .lookups import TableIndexView
 from .row_reader import RowReader
 from .sort_keys import ValueCodec, value_codec
-from .unique import check_transaction
 
 _SUPPORTED_TYPES: Final = (
     "str, bytes, int, bool, float, Decimal, UUID, datetime, date, an enum, a Literal or a fixed-length tuple of those, "
@@ -59,7 +57,6 @@ class DeclaredIndexes:
         #: The stored names of the fields that existing rows may lack. A new default for any other one changes no entry.
         self._optional = {field.encode_name for record in records for field in record.fields if not field.required}
         self._definitions = self._definitions_for(members)
-        self._has_unique = any(isinstance(marker, Unique) for marker in markers)
 
     def _definitions_for(self, row: list[Member]) -> list[IndexDefinition]:
         definitions = []
@@ -92,24 +89,15 @@ class DeclaredIndexes:
         return indexes_of(rows, self._definitions)
 
     def view(self, table: Table[Any, Any], fields: tuple[str, ...]) -> TableIndexView:
-        for marker in self.markers:
-            if marker.fields == fields:
-                return TableIndexView(table, self.of(table._data), fields, self._has_attributes)
+        for definition in self._definitions:
+            if definition.fields == fields:
+                return TableIndexView(table, definition, self._has_attributes)
 
         declared = " or ".join(f"by({quoted(marker.fields)})" for marker in self.markers)
         raise TypeError(
             f"{self._where} has no index on {quoted(fields) or 'no fields'}; use {declared}, or add "
             f"Index({quoted(fields) or '…'}) to its annotation"
         )
-
-    def check_unique(self, changes: Changes, name: str) -> None:
-        table = changes.state.__dict__[name]
-        is_used = id(table) in changes._tables or table is not changes.fields[name]
-        if not (self._has_unique and is_used):
-            return
-        indexes = table._data.observer or table.declared.indexes.of(table._data)
-        if with_duplicates := indexes.with_duplicates():
-            check_transaction(changes, name, with_duplicates)
 
 
 def _stored_name(where: str, records: list[Any], name: str) -> str:

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from functools import partial
 from itertools import compress, count, islice, repeat
 from operator import attrgetter, is_not, itemgetter
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-from ..._tables.changes import _TableChanges
+from ..._tables.changes import HeldRow
 from .index_entries import IndexDefinition
 from .row_reader import ROW_ERRORS
 
@@ -20,10 +20,18 @@ _UNSEEN: Final = object()
 _MUTABLE_TYPES: Final = (list, bytearray)
 
 
+class RowHolder(Protocol):
+    """A table in a draft, or in the transaction of `__init__` or `upgrade`."""
+
+    held: dict[bytes, HeldRow]
+
+    def store_row(self, key: bytes) -> None: ...
+
+
 class HeldRows:
     """Watches the fields of one index, in the mutable rows that a transaction holds of one table."""
 
-    def __init__(self, writes: _TableChanges, definition: IndexDefinition, has_attributes: bool) -> None:
+    def __init__(self, writes: RowHolder, definition: IndexDefinition, has_attributes: bool) -> None:
         self._writes = writes
         self._reader = definition.reader
         self._getters: list[Callable[[Any], Any]] = [

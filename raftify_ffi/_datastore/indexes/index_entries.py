@@ -1,6 +1,6 @@
-"""The entries of a table's indexes. They follow every write to its rows, including the writes of an undo."""
+"""The entries of a table's indexes. They follow every write to its rows."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import batched, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -41,6 +41,11 @@ class IndexEntries:
         self.duplicates = 0
         #: Why a row has no entry, by its key.
         self.failures: dict[bytes, str] = {}
+
+    def drafted(self, draft_of: Callable[[ByteTable], Any]) -> IndexEntries:
+        other = object.__new__(IndexEntries)
+        vars(other).update(vars(self), entries=draft_of(self.entries), failures=self.failures.copy())
+        return other
 
     def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yields the entries in a range, each with the key of its row."""
@@ -162,6 +167,15 @@ class TableIndexes:
     def accounts(self) -> list[ByteTable]:
         return self._accounts
 
+    def drafted(self, draft_of: Callable[[ByteTable], Any]) -> TableIndexes:
+        """Returns indexes whose writes go to drafts of these entries."""
+        self.flush()
+        other = TableIndexes(())
+        other.by_fields = {fields: index.drafted(draft_of) for fields, index in self.by_fields.items()}
+        other._indexes = tuple(other.by_fields.values())
+        other._accounts = [index.entries for index in other._indexes]
+        return other
+
     def after_write(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         self._writes.append((key, old, new))
         if len(self._writes) > _MAX_LISTED_WRITES:
@@ -219,10 +233,6 @@ def _combined(writes: list[_Write]) -> list[_Write]:
     first = {key: old for key, old, _ in reversed(writes)}
     last = {key: new for key, _, new in writes}
     return [(key, first[key], new) for key, new in last.items() if new != first[key]]
-
-
-def size_with_indexes(rows: ByteTable) -> float:
-    return rows.size if rows.observer is None else rows.size + rows.observer.size
 
 
 def attach_indexes(rows: ByteTable, definitions: list[IndexDefinition]) -> Iterator[None]:

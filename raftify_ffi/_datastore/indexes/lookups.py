@@ -11,27 +11,26 @@ from ..._tables.index_markers import quoted
 from ..._tables.index_view import IndexView
 from ..._tables.typed import Table
 from .held_rows import HeldRows
-from .index_entries import TableIndexes
+from .index_entries import IndexDefinition, IndexEntries, TableIndexes
 from .unique import existing_duplicates
 
 
 class TableIndexView(IndexView[Any, Any]):
-    __slots__ = ("_fields", "_has_attributes", "_index", "_indexes", "_table")
+    """It keeps no index, because a command's lookups use those of its draft."""
 
-    def __init__(
-        self, table: Table[Any, Any], indexes: TableIndexes, fields: tuple[str, ...], has_attributes: bool
-    ) -> None:
+    __slots__ = ("_definition", "_fields", "_has_attributes", "_table")
+
+    def __init__(self, table: Table[Any, Any], definition: IndexDefinition, has_attributes: bool) -> None:
         self._table = table
-        self._indexes = indexes
-        self._index = indexes.by_fields[fields]
-        self._fields = fields
+        self._definition = definition
+        self._fields = definition.fields
         self._has_attributes = has_attributes
 
     def __repr__(self) -> str:
         return f"{self._table._type.where}.by({quoted(self._fields)})"
 
     def get(self, *values: Any) -> Any:
-        if not self._index.definition.is_unique:
+        if not self._definition.is_unique:
             raise TypeError(
                 f"{self!r}.get needs Unique({quoted(self._fields)}), because several rows may have a value; declare "
                 "that instead of the Index, or use scan(prefix=…)"
@@ -42,10 +41,10 @@ class TableIndexView(IndexView[Any, Any]):
         if None in values or UNSET in values:
             return None
 
-        self._catch_up()
-        if self._index.is_shared(value):
-            raise existing_duplicates(self._table._type.where, self._index)
-        key = self._index.key_with(value)
+        index = self._complete_index()
+        if index.is_shared(value):
+            raise existing_duplicates(self._table._type.where, index)
+        key = index.key_with(value)
         return None if key is None else self._row(key)
 
     def scan(
@@ -76,8 +75,7 @@ class TableIndexView(IndexView[Any, Any]):
 
     def count(self, start: Any = None, stop: Any = None, *, prefix: tuple[Any, ...] | None = None) -> int:
         low, high = self._range(start, stop, prefix)
-        self._catch_up()
-        return self._index.entries.count(low, high)
+        return self._complete_index().entries.count(low, high)
 
     # ---- arguments ---------------------------------------------------------------------------------------------------
 
@@ -119,7 +117,7 @@ class TableIndexView(IndexView[Any, Any]):
             raise TypeError(f"invalid {what} for {self!r}: it has {len(values)} values, which is more than its fields")
 
         encoded = b""
-        for name, codec, value in zip(self._fields, self._index.definition.reader.codecs, values):
+        for name, codec, value in zip(self._fields, self._definition.reader.codecs, values):
             try:
                 encoded += codec.encode(value)
             except TypeError as error:
@@ -128,27 +126,33 @@ class TableIndexView(IndexView[Any, Any]):
 
     # ---- rows --------------------------------------------------------------------------------------------------------
 
-    def _catch_up(self) -> None:
-        """Makes the index complete, or raises."""
+    def _complete_index(self) -> IndexEntries:
+        """Raises if a row cannot be indexed."""
+        if (changes := RUNNING.changes) is not None:
+            changes.before_lookup(self._table)
         if (held := self._held_rows()) is not None:
             held.store_changed()
-        self._flush()
 
-        if failures := self._index.failures:
+        index = self._flushed_indexes().by_fields[self._fields]
+        if failures := index.failures:
             key = min(failures)
             row = self._table._type.where + self._table.label(key)
             raise ValueError(f"{self!r} cannot index {row}: {failures[key]}. Fix that, or replace or delete the row")
+        return index
 
-    def _flush(self) -> None:
+    def _flushed_indexes(self) -> TableIndexes:
         """A node flushes before anyone reads. An abandoned query may still be running, and must not write."""
-        is_on_node = type(self._table) is not Table
+        table: Any = self._table
+        indexes: TableIndexes = table.declared.indexes.of(table._data)
+        is_on_node = type(table) is not Table
         if RUNNING.changes is not None or not is_on_node:
-            self._indexes.flush()
+            indexes.flush()
+        return indexes
 
     def _held_rows(self) -> HeldRows | None:
         """Returns None unless this thread's transaction holds rows of the table that it can change in place."""
         changes = RUNNING.changes
-        writes = None if changes is None else changes._tables.get(id(self._table))
+        writes = None if changes is None else changes.held_by(self._table)
         if writes is None or not writes.declared.has_mutable_rows:
             return None
 
@@ -156,30 +160,30 @@ class TableIndexView(IndexView[Any, Any]):
             changes.watched_rows = {}
         watched: dict[Any, HeldRows] = changes.watched_rows
         if (writes, self._fields) not in watched:
-            watched[writes, self._fields] = HeldRows(writes, self._index.definition, self._has_attributes)
+            watched[writes, self._fields] = HeldRows(writes, self._definition, self._has_attributes)
         return watched[writes, self._fields]
 
     def _keys(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[bytes]:
-        self._catch_up()
+        index = self._complete_index()
         if RUNNING.asks:  # a query changes no rows
-            yield from (key for _, key in self._index.scan(low, high, reverse))
+            yield from (key for _, key in index.scan(low, high, reverse))
             return
 
         yielded = set()
-        for entry, key in self._index.scan(low, high, reverse):
-            if key in yielded or self._has_moved(entry, key):
+        for entry, key in index.scan(low, high, reverse):
+            if key in yielded or self._has_moved(index, entry, key):
                 continue
             yielded.add(key)
             yield key
-            self._flush()
+            self._flushed_indexes()
 
-    def _has_moved(self, entry: bytes, key: bytes) -> bool:
+    def _has_moved(self, index: IndexEntries, entry: bytes, key: bytes) -> bool:
         """If the loop has changed a row in place, the scan meets it at its new position, or not at all."""
         held = self._held_rows()
         if held is None or not held.store_if_changed(key):
             return False
-        self._flush()
-        return self._index.entries.get(entry) is None
+        self._flushed_indexes()
+        return index.entries.get(entry) is None
 
     def _row(self, key: bytes) -> Any:
         table = self._table

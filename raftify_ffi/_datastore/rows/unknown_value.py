@@ -10,7 +10,7 @@ from ..._errors import UNKNOWN_VALUE, Refused
 def noted(error: Refused) -> Refused:
     """Rejects the running command even if that catches the error, because its fallback could overwrite the value."""
     if RUNNING.changes is not None:
-        RUNNING.changes.unknown_value = error
+        RUNNING.changes.rejection = error
     return error.of_the_library()
 
 

@@ -21,7 +21,7 @@ from ..._tables.typed import Table
 from ..._values.types.additions import Default, fill
 from ..._values.types.records import FieldWrapper
 from ..._values.types.stored_types import Field
-from ..commands.older_changes import NewChanges, changes_for
+from ..commands.older_draft import NewDraft, draft_for
 from ..datastore import read_only_error
 from ..indexes.building import attach_now
 from ..rows.row_type import RowType, field_types
@@ -44,14 +44,14 @@ class Binding:
         self.schema = contents.schema
         #: The types of the usable fields that are not tables.
         self.field_types: dict[str, RowType] = {}
-        #: Creates the changes of one command.
-        self.new_changes: NewChanges = changes_for([])
+        self.new_draft: NewDraft = draft_for([])
         #: The name of each command in the log, by its function.
         self.command_names = {signature.function: name for name, signature in layout.commands.items()}
         self._state = state
         self._layout = layout
         self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
         self._tables: dict[str, _GuardedTable] = {}
+        self._unusable_tables: dict[str, Table[Any, Any]] = {}
         #: The encoded values of the fields that no leader has recorded yet.
         self._defaults: dict[str, bytes] = {}
 
@@ -72,14 +72,14 @@ class Binding:
         vars(self._state).update(attributes)
 
         tables = [cast(RowType, one.declared) for one in attributes.values() if isinstance(one, _GuardedTable)]
-        self.new_changes = changes_for([*tables, *self.field_types.values()])
+        self.new_draft = draft_for([*tables, *self.field_types.values()])
 
     def _unusable(self, name: str, text: str) -> Any:
         self._add_descriptor(name)
         return _UnusableField(text)
 
     def _table(self, field: Field) -> _GuardedTable:
-        """A table that is not recorded yet has empty rows of its own, which only a batch changes."""
+        """A table that is not recorded yet has empty rows of its own."""
         rows = self.contents.tables.get(field.name)
         rows = ByteTable() if rows is None else rows
         declared = cast(RowType, self._layout.tables[field.name]).for_stored(field.type[0].items[1])
@@ -100,12 +100,15 @@ class Binding:
             data = self._defaults[field.name] = field.default
         return self._shown(field.name, data)
 
-    def table(self, name: str) -> tuple[ByteTable, TableType | None]:
-        """Returns the current rows of a table in `schema`, and their type unless this release cannot use them."""
+    def table(self, name: str) -> Table[Any, Any]:
+        """Returns a table in `schema`. It has no type if this release cannot use its rows."""
         table = vars(self._state).get(name)
         if isinstance(table, _GuardedTable):
-            return table._data, table.declared
-        return self.contents.tables[name], None
+            return table
+        if name not in self._unusable_tables:
+            self._unusable_tables[name] = Table()
+            self._unusable_tables[name]._data = self.contents.tables[name]
+        return self._unusable_tables[name]
 
     def encoded_fields(self) -> dict[str, bytes]:
         """Returns a new dict with the fields that are not tables, including those that are not recorded yet."""
@@ -133,13 +136,6 @@ class Binding:
         cls = type(self._state)
         if not isinstance(vars(cls).get(name), _DecodingField):
             setattr(cls, name, _DecodingField(name, inspect.getattr_static(cls, name, _MISSING)))
-
-    def guard_table(self, name: str) -> None:
-        """Called after a command that has assigned an ordinary table. Undoing that command also undoes this."""
-        attributes = self._state.__dict__
-        rows, declared = copy.copy(attributes[name]._data), cast(RowType, self._tables[name].declared)
-        attach_now(rows, declared)
-        attributes[name] = _GuardedTable(rows, declared, self._moment)
 
     def release(self) -> Iterator[None]:
         """Gives the object ordinary copies of the contents, which a migration may change. It works in steps.

@@ -6,7 +6,7 @@ from ..._capacity.ledger import Account, Measured
 from ..._classes.timed import Alarms
 from ..._context.moment import RESERVED_ATTRIBUTE, Moment
 from ..._tables.byte_table import ByteTable
-from .log_entries import CancelAlarm, Entry, PassTime, SetAlarm
+from .log_entries import CancelAlarm, Entry, PassTime, SetAlarm, TableChange
 from .schema import decode_schema
 
 
@@ -48,12 +48,7 @@ class Contents(Measured):
             self._extend(entry.schema)
 
         for change in entry.tables:
-            table = self.tables[change.table]
-            if change.is_cleared:
-                table.clear()
-            write_rows(table, change.rows)
-            if table.observer is not None:
-                table.observer.flush()
+            apply_change(self.tables[change.table], change)
 
         for name, data in entry.fields.items():
             self.set_field(name, data)
@@ -67,6 +62,14 @@ class Contents(Measured):
                 self.alarms._set(alarm.name, alarm.seconds)
             else:
                 self.alarms._set_early(alarm.name, alarm.seconds)
+
+
+def apply_change(table: ByteTable, change: TableChange) -> None:
+    if change.is_cleared:
+        table.clear()
+    write_rows(table, change.rows)
+    if table.observer is not None:
+        table.observer.flush()
 
 
 def write_rows(table: ByteTable, rows: dict[bytes, bytes | None]) -> None:

@@ -15,7 +15,7 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import ApplyError, Json, Refused, Table
-from raftify_ffi._datastore.commands.command_changes import CommandChanges
+from raftify_ffi._datastore.commands.draft import Draft
 from raftify_ffi._tables import changes as table_changes
 from support.replicated.row_releases import Deployment, release
 
@@ -154,7 +154,7 @@ def test_a_release_that_declares_every_field_uses_the_ordinary_types():
     deployment = upgraded(users_of(OldUser), desk := users_of(NewUser), put("ann", OldUser("Ann")))
 
     assert deployment.leader.state.users.declared is desk().users.declared
-    assert deployment.leader._binding.new_changes is CommandChanges
+    assert deployment.leader._binding.new_draft is Draft
 
 
 def test_a_table_with_another_recorded_default_gets_the_values_of_the_rows_that_it_is_assigned():

@@ -1,0 +1,211 @@
+"""`TableDraft`: one table's rows in a draft, and the objects that the running command holds of them."""
+
+from collections.abc import Iterator
+from threading import get_ident
+from typing import Any, Final, cast
+
+from ..._tables.byte_table import ByteTable
+from ..._tables.changes import HeldRow
+from ..._tables.typed import Table
+from ..indexes.unique import check_unique
+from ..rows.row_type import RowType
+from ..state.log_entries import TableChange
+from .draft_rows import DraftRows
+
+#: The row under a new key, until the command's object is encoded. No encoded value is empty.
+UNENCODED: Final = b""
+#: The memory for remembering a written key and its previous row, besides the bytes of the new row.
+_WRITTEN_KEY_BYTES: Final = 250
+
+
+class TableDraft(DraftRows):
+    """While the draft is open, this takes the place of the table's own rows. Its observer is a draft of their indexes."""
+
+    __slots__ = (
+        "_accepted_size", "assigned", "cleared", "committed", "declared", "field", "held", "memory", "previous", "table",
+    )  # fmt: skip
+
+    def __init__(self, table: Table[Any, Any], committed: ByteTable, field: str | None = None) -> None:
+        super().__init__(committed)
+        self.table, self.committed = table, committed
+        #: None in a repair of a table that this release does not declare.
+        self.declared = cast("RowType", table.declared)
+        #: None unless the table belonged to the state when the draft began.
+        self.field = field
+        if committed.observer is not None:
+            self.observer = cast("Any", committed.observer).drafted(DraftRows)
+        self._accepted_size = self._size_with_indexes()
+
+        # The rest is about the running command.
+        self.held: dict[bytes, HeldRow] = {}
+        #: The held keys whose assigned objects may not be encoded yet.
+        self.assigned: list[bytes] = []
+        #: The first row of each key that has been written, or None if the key was absent.
+        self.previous: dict[bytes, bytes | None] = {}
+        #: What the first `clear` has removed, with the `previous` of that moment.
+        self.cleared: TableDraft | None = None
+        #: The bytes that the written rows need.
+        self.memory = 0
+
+    def _size_with_indexes(self) -> float:
+        size: float = self.size if self.observer is None else self.size + self.observer.size
+        return size
+
+    def open_indexes(self) -> None:
+        """Only a table that is new, or a copy, lacks its indexes."""
+        if self.observer is None and self.declared.indexes is not None:
+            rows = self.merged()
+            for key in self.held:
+                if rows.get(key) == UNENCODED:
+                    rows.pop(key)
+            self.observer = self.declared.indexes.of(rows).drafted(DraftRows)
+
+    # ---- other threads see the held rows as if they were stored ------------------------------------------------------
+
+    def get(self, key: bytes) -> bytes | None:
+        if key in self.held and get_ident() != self._thread and (item := self.held.get(key)):
+            return self.encode(item)
+        return super().get(key)
+
+    def scan(
+        self, start: bytes = b"", stop: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        rows = super().scan(start, stop, reverse)
+        if get_ident() == self._thread:
+            return rows
+        return ((key, row) for key, _ in rows if (row := self.get(key)))
+
+    def __copy__(self) -> ByteTable:
+        rows = self.merged()
+        for key, item in list(self.held.items()) if get_ident() != self._thread else ():
+            rows.put(key, self.encode(item))
+        return rows
+
+    # ---- writing -----------------------------------------------------------------------------------------------------
+
+    def _replace(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
+        if key in self.previous:
+            self.memory += len(new or b"") - len(old or b"")
+        else:
+            self.previous[key] = old
+            self.memory += len(new or b"") + len(key) + _WRITTEN_KEY_BYTES
+
+        super()._replace(key, old, new)
+        if self.observer is not None and (old or new):  # an unencoded row is in no index
+            self.observer.after_write(key, old or None, new or None)
+
+    def clear(self) -> None:
+        """`Draft.before_clear` has done it, because a nested call must be able to undo it."""
+
+    def replace_rows(self, rows: ByteTable) -> TableDraft:
+        """Returns the removed rows, for `bring_back`."""
+        removed = TableDraft(self.table, rows)
+        self.swap(removed)
+        if self.cleared is None:
+            self.cleared = removed
+        return removed
+
+    def bring_back(self, removed: TableDraft) -> None:
+        self.swap(removed)
+        if self.cleared is removed:
+            self.cleared = None
+
+    def swap(self, other: DraftRows) -> None:
+        assert isinstance(other, TableDraft)
+        if self.observer is not None:
+            other.open_indexes()
+            self.observer.before_swap(other)
+        super().swap(other)
+        self.previous, other.previous = other.previous, self.previous
+
+    # ---- held rows ---------------------------------------------------------------------------------------------------
+
+    def encode(self, item: HeldRow) -> bytes:
+        """Raises `TypeError` for an invalid row."""
+        value, unchanged, _ = item
+        try:
+            return self.declared.encode(value)
+        except TypeError:
+            if unchanged == UNENCODED or not isinstance(self.declared, RowType):
+                raise
+            return self.declared.encode_invalid(value, unchanged)
+
+    def store_row(self, key: bytes) -> None:
+        """Writes a held row if it has changed. Raises `TypeError` if it is invalid."""
+        value, unchanged, size = item = self.held[key]
+        if (data := self.encode(item)) != unchanged:
+            self.put(key, data)
+            self.held[key] = value, data, size
+
+    def store_assigned_rows(self) -> None:
+        for key in self.assigned:
+            if key in self.held:
+                self.store_row(key)
+        self.assigned.clear()
+
+    def used_keys(self) -> list[bytes]:
+        return list(self.held)
+
+    def move_row(self, key: bytes, copy: TableDraft) -> None:
+        """Makes a copy of the table hold this one's object."""
+        copy.held[key] = self.held.pop(key)
+
+    def save_key(self, key: bytes) -> tuple[Any, ...]:
+        """Returns what `restore_key` takes. It starts with the row and the held item."""
+        return self.get(key), self.held.get(key)
+
+    def restore_key(self, key: bytes, saved: tuple[Any, ...]) -> None:
+        row, item, *_ = saved
+        self.put(key, row)
+        if item is None:
+            self.held.pop(key, None)
+        else:
+            self.held[key] = item
+            self.assigned.append(key)
+
+    # ---- the end of a command ----------------------------------------------------------------------------------------
+
+    def check_unique(self, where: str) -> None:
+        """The held rows must have been stored."""
+        if self.observer is None or not (with_duplicates := self.observer.with_duplicates()):
+            return
+        keys = self.previous if self.cleared is None else (key for key, _ in self.scan())
+        check_unique(where, self.get, with_duplicates, keys, self._row_before)
+
+    def _row_before(self, key: bytes) -> bytes | None:
+        rows = self if self.cleared is None else self.cleared
+        return rows.previous[key] if key in rows.previous else rows.get(key)
+
+    def change(self) -> TableChange | None:
+        """Returns what the command has done to a table of the state."""
+        assert self.field is not None
+        if self.cleared is not None:
+            return TableChange(self.field, True, dict(self.scan()))
+
+        rows = {}
+        for key, before in self.previous.items():
+            if (row := super().get(key)) != before:
+                rows[key] = row
+        return TableChange(self.field, False, rows) if rows else None
+
+    def growth(self) -> float:
+        return self._size_with_indexes() - self._accepted_size
+
+    def undo(self) -> None:
+        if self.cleared is not None:
+            self.bring_back(self.cleared)
+        for key, row in self.previous.items():
+            self.put(key, row)
+
+    def end_command(self) -> None:
+        """Keeps the rows as they are."""
+        if self.previous or self.cleared is not None:
+            self._accepted_size = self._size_with_indexes()
+            self.previous, self.cleared = {}, None
+        self.held.clear()
+        self.assigned.clear()
+        self.memory = 0
+
+    def close(self) -> None:
+        """Gives the table its own rows again."""
+        self.table._data = self.committed
