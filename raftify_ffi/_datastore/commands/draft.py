@@ -62,7 +62,7 @@ class Draft:
         #: What the lookups in indexes have seen of the held rows (`_datastore/indexes/held_rows.py`).
         self.watched_rows: dict[Any, Any] | None = None
         #: The calls of its own commands and queries that are running, outermost first.
-        self._calls: list[NestedCall] = []
+        self.calls: list[NestedCall] = []
         #: The memory of the held rows.
         self.mutable_bytes = self.immutable_bytes = 0
 
@@ -191,7 +191,7 @@ class Draft:
         """Returns the object for a stored row."""
         rows = self.use(table)
         declared = rows.declared
-        for call in self._calls if declared.has_mutable_rows else ():
+        for call in self.calls if declared.has_mutable_rows else ():
             call.touch(rows, key)
         if (item := rows.held.get(key)) is not None:
             return item[0]
@@ -204,7 +204,7 @@ class Draft:
 
     def write(self, table: Table[Any, Any], key: bytes, value: Any) -> None:
         rows = self.use(table)
-        for call in self._calls:
+        for call in self.calls:
             call.before_write(rows, key)
 
         item = rows.held.get(key)
@@ -235,7 +235,7 @@ class Draft:
 
     def before_delete(self, table: Table[Any, Any], key: bytes) -> None:
         rows = self.use(table)
-        for call in self._calls:
+        for call in self.calls:
             call.before_write(rows, key)
         self._release(rows, key)
         self._check_memory(rows)
@@ -245,13 +245,13 @@ class Draft:
             self._replace_rows(self.use(table), ByteTable())
 
     def _replace_rows(self, rows: TableDraft, contents: ByteTable) -> None:
-        for call in self._calls:
+        for call in self.calls:
             call.before_clear(rows)
         for key in list(rows.held):
             self._release(rows, key)
 
         removed = rows.replace_rows(contents)
-        for call in self._calls:
+        for call in self.calls:
             call.after_clear(rows, removed)
 
     def before_scan(self, table: Table[Any, Any]) -> None:
@@ -303,7 +303,7 @@ class Draft:
                 continue
             for key in list(source.held):
                 if key not in target.held and target.get(key) == source.get(key):
-                    for call in self._calls:
+                    for call in self.calls:
                         call.touch(source, key)
                         call.touch(target, key)
                     source.move_row(key, target)
@@ -321,18 +321,18 @@ class Draft:
             return bound(*arguments, **named)
 
         call = NestedCall(self, method, (*arguments, *named.values()))
-        self._calls.append(call)
+        self.calls.append(call)
         try:
             result = bound(*arguments, **named)
         except BaseException:
-            self._calls.pop()
+            self.calls.pop()
             try:
                 call.after_exception()
             except Exception as error:  # such as a `RecursionError` halfway through the undo
                 self.rejection = self.rejection or error
             raise
 
-        self._calls.pop()
+        self.calls.pop()
         call.after_return()
         return result
 

@@ -29,9 +29,11 @@ class NestedCall:
         #: They undo the changes of the tables, if they are called in reverse.
         self._undo_steps: list[Callable[[], None]] = []
 
+        #: The enclosing calls record the same changes. An undo takes them back to these lengths.
+        self._outer_lengths = [(call, len(call._keys), len(call._undo_steps)) for call in draft.calls]
+
         self._objects = SavedContents()
-        if any(rows.held for rows in draft.tables.values()):
-            self._objects.add(arguments)
+        self._objects.add(arguments)
 
     @property
     def _name(self) -> str:
@@ -76,6 +78,10 @@ class NestedCall:
         self._objects.restore()
         for step in reversed(self._undo_steps):
             step()
+        for call, keys, steps in self._outer_lengths:
+            del call._undo_steps[steps:]
+            while len(call._keys) > keys:
+                call._keys.popitem()
 
         restore_attributes(draft.attributes, self._attributes)
         for changes, length in zip((draft.alarms, draft.postponed, draft.copies), self._lengths):

@@ -95,7 +95,8 @@ class TableDraft(DraftRows):
             self.observer.after_write(key, old or None, new or None)
 
     def clear(self) -> None:
-        """`Draft.before_clear` has done it, because a nested call must be able to undo it."""
+        if len(self):
+            self.replace_rows(ByteTable())
 
     def replace_rows(self, rows: ByteTable) -> TableDraft:
         """Returns the removed rows, for `bring_back`."""

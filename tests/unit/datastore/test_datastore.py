@@ -8,6 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from itertools import count
 from typing import Annotated, Any
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -31,11 +32,13 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi._admin.change_summaries import changes_of
-from raftify_ffi._apply.faults import LocalFault, is_node_fault
+from raftify_ffi._apply.faults import is_node_fault
 from raftify_ffi._apply.offline import restore_snapshot
 from raftify_ffi._capacity.admission import WorkShare
 from raftify_ffi._capacity.plan import MemoryPlan
-from raftify_ffi._datastore.commands import batch
+from raftify_ffi._datastore.commands import batch, draft_rows
+from raftify_ffi._datastore.commands.table_draft import TableDraft
+from raftify_ffi._datastore.rows.row_type import RowType
 from raftify_ffi._datastore.state.log_entries import ENTRY_PREFIX
 from raftify_ffi._model.prepare import FULL, WAIT
 from raftify_ffi._new_machine import new_machine
@@ -330,24 +333,96 @@ class CatchingDesk(Desk):
             self.fill(100, 100)
             for key in list(self.notes):
                 del self.notes[key]
+            len(list(self.notes))
         except MemoryError:
             if handling == "raise":
                 raise
-            if handling == "refuse":
-                raise Refused("too much") from None
+            raise Refused("too much") from None
 
 
-@pytest.mark.parametrize("handling", ["raise", "refuse", "ignore"])
+@pytest.mark.parametrize("handling", ["raise", "refuse"])
 @pytest.mark.parametrize("step", ["_split", "_join"])
-def test_running_out_of_memory_within_a_write_stops_the_node(monkeypatch, step, handling):
-    def fail_once(*arguments):
-        monkeypatch.undo()
+async def test_running_out_of_memory_within_a_write_only_rejects_the_command(monkeypatch, step, handling):
+    def fail(*arguments):
         raise MemoryError
 
     pair = Pair(CatchingDesk)
-    monkeypatch.setattr(ByteTable, step, fail_once)
-    with pytest.raises(LocalFault, match=r"cannot undo .*rewrite: .*a write to .*notes ran out of memory"):
-        pair.prepare(pair.encode(CatchingDesk.rewrite, handling))
+    with monkeypatch.context() as patch:
+        patch.setattr(draft_rows, "_MAX_CHANGES", 90)
+        patch.setattr(ByteTable, step, fail)
+        (rejected,) = pair.prepare(pair.encode(CatchingDesk.rewrite, handling))
+
+    assert isinstance(rejected.cause, MemoryError if handling == "raise" else Refused)
+    pair.call(Desk.fill, 1, 1)
+    assert dict(pair.leader.state.notes) == {"0": "x"}
+    await pair.assert_equal()
+
+
+def test_a_failed_undo_ends_the_batch(monkeypatch):
+    def fail(*arguments):
+        raise MemoryError
+
+    pair = Pair(Desk)
+    monkeypatch.setattr(TableDraft, "undo", fail)
+    _, waiting = pair.prepare(pair.encode(Desk.fail, "KeyError"), pair.encode(Desk.sign_up, "ann"))
+    assert waiting is WAIT
+    assert (len(pair.leader.state.users), pair.leader.state.signups) == (0, 0)
+
+
+def test_a_batch_writes_to_no_committed_table():
+    pair = Pair(Desk)
+    pair.call(Desk.fill, 3, 1)
+    rows = pair.leader.state.notes._data
+    before = rows.write_count
+
+    steps = [(Desk.fill, 200, 2), (Desk.note, "1", None), (Desk.fail, "KeyError"), (Desk.reorganize, "swap")]
+    pair.prepare(*(pair.encode(*step) for step in steps))
+    assert (pair.leader.state.notes._data, rows.write_count) == (rows, before)
+
+
+def test_a_row_is_checked_once_when_its_command_ends(monkeypatch):
+    class Careful(Desk):
+        @command
+        def add(self, corrects: bool) -> list[str]:
+            user = self.users["ann"] = User(uuid4(), PARIS, [1])
+            user.tags = ["one"] if corrects else user.tags
+            return [name for name in self.users if name in self.users and len(self.users) == self.users.count("a")]
+
+    pair = Pair(Careful)
+    with pytest.raises(ApplyError, match=r"Careful\.add was undone, because it left an invalid row"):
+        pair.call(Careful.add, False)
+
+    encode = RowType.encode
+    monkeypatch.setattr(RowType, "encode", lambda *arguments: calls.append("encode") or encode(*arguments))
+    calls.clear()
+    assert pair.call(Careful.add, True) == ["ann"]
+    assert (calls.count("encode"), pair.state.users["ann"].tags) == (1, ["one"])
+
+
+def test_a_command_s_other_threads_read_the_rows_that_it_has_assigned():
+    class Threaded(Desk):
+        @command
+        def delegate(self) -> list[list[str]]:
+            self.users["ann"] = User(uuid4(), PARIS, ["again"])
+            self.users["bob"] = User(uuid4(), PARIS, ["new"])
+            reads = [lambda: self.users["ann"], lambda: [*self.users.values()][1], lambda: copy.copy(self.users)["bob"]]
+            with ThreadPoolExecutor(1) as pool:
+                return [pool.submit(read).result().tags for read in reads]
+
+    pair = Pair(Threaded)
+    pair.call(Threaded.sign_up, "ann")
+    assert pair.call(Threaded.delegate) == [["again"], ["new"], ["new"]]
+
+
+def test_the_size_of_a_table_includes_the_rows_that_the_command_has_assigned():
+    class Measuring(Desk):
+        @command
+        def measure(self) -> int:
+            self.sign_up("ann")
+            return self.users.size
+
+    pair = Pair(Measuring)
+    assert pair.call(Measuring.measure) == pair.state.users.size > 0
 
 
 def test_a_call_that_no_leader_has_run_is_rejected():
@@ -415,6 +490,20 @@ def test_decoded_rows_are_limited_by_the_memory_of_the_leader(monkeypatch):
     assert pair.call(Shop.total, 20) == 400
     with pytest.raises(Refused, match=r"Shop\.total was undone.*leader's memory; page through"):
         pair.call(Shop.total, 200)
+
+
+def test_assigned_rows_are_limited_before_they_are_encoded(monkeypatch):
+    class Endless(Shop):
+        @command
+        def fill_forever(self) -> None:
+            for key in count():
+                self.orders[key] = [Line(count=1) for _ in range(20)]
+
+    pair = Pair(Endless)
+    monkeypatch.setattr(MemoryPlan, "work", 1 << 20)
+    pair.leader.work = WorkShare(pair.leader.work.plan)
+    with pytest.raises(Refused, match="leader's memory; page through"):
+        pair.call(Endless.fill_forever)
 
 
 class Counters(Datastore):

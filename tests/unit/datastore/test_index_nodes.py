@@ -1,7 +1,6 @@
 """Indexes on a leader and a follower: their size, and what releases, alarms and migrations do to them."""
 
 import asyncio
-from contextlib import suppress
 from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from typing import Annotated, Literal
@@ -10,14 +9,13 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from raftify_ffi import Datastore, Index, QuotaExceeded, Replicated, Table, Timed, Unique, UniqueViolation, command
-from raftify_ffi._apply.faults import LocalFault
+from raftify_ffi._datastore.commands.draft_rows import DraftRows
 from raftify_ffi._datastore.indexes.index_entries import IndexEntries
 from raftify_ffi._datastore.indexes.row_reader import RowReader
 from raftify_ffi._datastore.state.log_entries import decode_alarm_failure
 from raftify_ffi._migrations import slices
 from raftify_ffi._model.prepare import FULL
 from raftify_ffi._new_machine import new_machine
-from raftify_ffi._tables.byte_table import ByteTable
 from raftify_ffi._values.codec import zones
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastore_releases import load
@@ -151,7 +149,7 @@ def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monke
 
 
 @pytest.mark.parametrize(
-    ("owner", "method"), [(IndexEntries, "update"), (ByteTable, "pop"), (ByteTable, "find_prefix")]
+    ("owner", "method"), [(IndexEntries, "update"), (DraftRows, "pop"), (DraftRows, "find_prefix")]
 )
 def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, owner, method):
     class Twice(Indexed, name="Desk"):
@@ -169,26 +167,10 @@ def test_an_undo_repairs_an_index_whose_update_was_interrupted(monkeypatch, owne
 
     pair = Pair(Twice)
     pair.call(Plain.fill, 2)
-    (verdict,) = pair.prepare(pair.encode(Twice.rename))
-    assert isinstance(verdict.cause, RecursionError)
+    calls = pair.encode(Twice.rename), pair.encode(Plain.put, 5, "user-0"), pair.encode(Plain.put, 5, "first")
+    interrupted, duplicate, free = pair.prepare(*calls)
+    assert (type(interrupted.cause), type(duplicate.cause), type(free)) == (RecursionError, UniqueViolation, bytes)
     assert emails(pair.leader) == ["user-0", "user-1"]
-
-
-def test_a_leader_stops_if_an_index_runs_out_of_memory_halfway(monkeypatch):
-    class Careless(Indexed, name="Desk"):
-        @command
-        def run(self) -> None:
-            self.users.update({key: User(f"user-{key}") for key in range(200)})
-            with monkeypatch.context() as patch, suppress(MemoryError):
-                patch.setattr(ByteTable, "_split", out_of_memory)
-                self.users.by("email").count()
-
-    def out_of_memory(*_):
-        raise MemoryError
-
-    pair = Pair(Careless)
-    with pytest.raises(LocalFault, match=r"cannot undo Careless\.run"):
-        pair.call(Careless.run)
 
 
 async def test_a_restore_builds_indexes_in_slices_and_keeps_the_old_state_meanwhile(monkeypatch):

@@ -15,8 +15,8 @@ import pytest
 from msgspec import Meta, msgpack
 
 from raftify_ffi import ApplyError, Json, Refused, Table
+from raftify_ffi._datastore.commands import draft
 from raftify_ffi._datastore.commands.draft import Draft
-from raftify_ffi._tables import changes as table_changes
 from support.replicated.row_releases import Deployment, release
 
 
@@ -457,7 +457,7 @@ def test_a_table_is_not_assigned_to_one_whose_rows_lack_the_field():
 
 def test_a_row_that_is_read_beyond_the_limit_of_held_rows_is_not_overwritten(monkeypatch):
     deployment = rolled_back(users_of(OldItem), users_of(NewItem), put("a", NewItem("x", "note")))
-    monkeypatch.setattr(table_changes, "MAX_IMMUTABLE_BYTES", 0)
+    monkeypatch.setattr(draft, "_IMMUTABLE_SHARE", 0)
 
     rejection_of(deployment, lambda desk: desk.users.update(a=replace(desk.users["a"])))
     rejection_of(deployment, lambda desk: desk.users.update(b=desk.users.pop("a")))
