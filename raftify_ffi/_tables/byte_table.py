@@ -54,10 +54,18 @@ def entry_size(key_length: int, value_length: int) -> int:
     return int(_PAGE_FACTOR * (inline + len(_LARGE))) + key_length + value_length + _LARGE_OVERHEAD_BYTES
 
 
-def stored_size(key: bytes, value: bytes | None) -> float:
-    """Returns exactly what an entry adds to the size of a table. None stands for a missing one."""
-    if value is None:
-        return 0
+def size_change(key: bytes, old: bytes | None, new: bytes | None) -> float:
+    """Returns exactly what a write adds to the size of a table. None stands for a missing entry."""
+    if old is None:
+        return 0 if new is None else _stored_size(key, new)
+    if new is None:
+        return -_stored_size(key, old)
+    if len(old) > _MAX_INLINE_BYTES < len(new):
+        return len(new) - len(old)
+    return _stored_size(key, new) - _stored_size(key, old)
+
+
+def _stored_size(key: bytes, value: bytes) -> float:
     inline = len(_START) + len(key) + key.count(0) + len(_VALUE)
     if len(value) <= _MAX_INLINE_BYTES:
         return _PAGE_FACTOR * (inline + len(value) + value.count(ESCAPED_BYTE))

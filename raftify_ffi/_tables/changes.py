@@ -29,7 +29,7 @@ MAX_IMMUTABLE_BYTES: Final = 128 << 20
 _IMMUTABLE_ROW_OVERHEAD_BYTES: Final = 512
 
 #: A row's object, its encoding while it is unchanged, and the bytes that it counts for.
-HeldRow = tuple[Any, bytes, int]
+_HeldRow = tuple[Any, bytes, int]
 
 
 class _TableChanges:
@@ -43,7 +43,7 @@ class _TableChanges:
         self.declared = table.declared
         #: This keeps its id in use.
         self.table = table
-        self.held: dict[bytes, HeldRow] = {}
+        self.held: dict[bytes, _HeldRow] = {}
         #: The first value of each key that has been written or may be, or None if the key was absent.
         self.previous: dict[bytes, bytes | None] = {}
         #: What the first `clear` has removed. Later writes need no entry in `previous`.

@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from msgspec import msgpack
 
@@ -28,7 +28,7 @@ from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..._tables.keys import decode_float, decode_text
 from ..admin.repair_run import repair_too_large, run_repair
 from ..state.binding import ALARMS, Binding
-from ..state.log_entries import AlarmChange, AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
+from ..state.log_entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
 from .quota import BatchQuota
 from .size_limits import entry_too_large
 from .transactions import datastore_transactions
@@ -46,6 +46,7 @@ _ALARM_RETRY_SECONDS: Final = 5.0
 _MAX_TABLE_OVERHEAD: Final = 3
 
 _PASS_TIME: Final = Timed.pass_time.function
+_REPAIR: Final = "raftify_cli table"
 
 
 class Rejection(Refused):
@@ -87,8 +88,10 @@ class BatchRun:
         self._layout = machine.interface.layout
         transactions = datastore_transactions(type(machine.state).__name__, self._layout)
         self._draft = binding.new_draft(machine.state, transactions.check_fields, machine.work.command_memory)
+        self._version = machine.interface.version
         self._max_entry_bytes = machine.node_host.max_proposal_size
-        self._quota = BatchQuota(machine, binding.contents.alarms, is_full=batch.full)
+        self._quota = BatchQuota(machine, binding.contents.alarms, batch)
+        self._max_batch_bytes = min(_MAX_BATCH_BYTES, self._quota.max_batch_bytes)
 
         self._ends_at = time.monotonic() + MAX_BATCH_SECONDS
         self._entry_bytes = 0
@@ -107,7 +110,7 @@ class BatchRun:
             for self._position, (call, _) in enumerate(batch.proposals):
                 moment.index, moment._entry, moment._random = self._last_index + 1, call, None
                 verdicts.append(self._verdict(call))
-                if self._entry_bytes >= _MAX_BATCH_BYTES or time.monotonic() > self._ends_at:
+                if self._entry_bytes >= self._max_batch_bytes or time.monotonic() > self._ends_at:
                     break
         finally:
             moment._entry = None
@@ -121,21 +124,23 @@ class BatchRun:
     # ---- commands ----------------------------------------------------------------------------------------------------
 
     def _verdict(self, call: bytes) -> Verdict:
-        try:
-            checked_growth(self._machine, call)
-        except (Refused, QuotaExceeded) as error:
-            return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
+        if len(call) >= self._machine.judged_command_size:
+            try:
+                checked_growth(self._machine, call)
+            except (Refused, QuotaExceeded) as error:
+                return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
 
         verdict: Verdict | PassTime
         try:
-            verdict = self._run_call(call)
+            # The engine checks the role only for the first bytes.
+            verdict = self._run_repair(call) if call.startswith(ADMIN_PREFIX) else self._run_command(call)
         except BaseException as error:  # even `SystemExit`, because a retry would stop the next leader too
             verdict = self._rejection(error)
 
-        if isinstance(verdict, PassTime):
-            return self._report_time(verdict)
-        if isinstance(verdict, bytes):
+        if type(verdict) is bytes:
             self._draft.keep()
+        elif isinstance(verdict, PassTime):
+            return self._report_time(verdict)
         else:
             self._undo()
         return verdict
@@ -146,39 +151,33 @@ class BatchRun:
         except MemoryError:
             self._ends_at = -math.inf  # the next batch has a new draft
 
-    def _run_call(self, call: bytes) -> Verdict | PassTime:
-        if call.startswith(ADMIN_PREFIX):  # the engine checks the role only for the first bytes
-            return self._run_repair(call)
-
+    def _run_command(self, call: bytes) -> Verdict | PassTime:
         signature, arguments = self._command_of(call)
         if signature.function is _PASS_TIME:
             return PassTime(*signature.peek(arguments))
 
         self._batch.begin_call(self._position, signature.where)
         entry, growth = self._run(signature.where, signature.run, arguments)
-        entry.command, entry.schema = self._binding.command_names[signature.function], self._schema
-        data = self._encode(entry)
-        if len(data) > self._max_entry_bytes:
+        entry.command = self._binding.command_names[signature.function]
+        if (verdict := self._judge(entry, growth)) is None:
             raise entry_too_large(signature.where, self._max_entry_bytes)
-
-        if (objection := self._quota.objection(growth)) is not None:
-            return objection
-        self._count(entry, growth)
-        return self._accept(data)
-
-    def _encode(self, entry: Entry) -> bytes:
-        entry.version = self._machine.interface.version
-        return encode_entry(entry)
+        return verdict
 
     def _run_repair(self, call: bytes) -> Verdict:
-        self._draft.begin("a repair")
+        self._batch.begin_call(self._position, _REPAIR)
+        self._draft.begin(_REPAIR)
         entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self._draft)
-        entry.schema = self._schema
-        data = self._encode(entry)
-        if len(data) > self._max_entry_bytes:
+        entry.version = self._version
+        if (verdict := self._judge(entry, growth)) is None:
             raise repair_too_large(self._max_entry_bytes)
+        return verdict
 
-        if (objection := self._quota.objection(growth)) is not None:
+    def _judge(self, entry: Entry, growth: int) -> Verdict | None:
+        """Accepts the entry if it fits into the quota. Returns None if it is too large."""
+        entry.schema = self._schema
+        if len(entry.result) > self._max_entry_bytes or len(data := encode_entry(entry)) > self._max_entry_bytes:
+            return None
+        if (objection := self._quota.objection(growth, len(data))) is not None:
             return objection
         self._count(entry, growth)
         return self._accept(data)
@@ -201,28 +200,26 @@ class BatchRun:
         draft = self._draft
         RUNNING.moment = self._moment
         try:
-            entry = Entry("", draft.run(where, method, argument), [], {}, [*draft.alarms])
+            entry = Entry("", draft.run(where, method, argument), [], {}, [], None, self._version)
         finally:
             RUNNING.moment = None
 
-        growth = self._add_tables(entry)
-        if draft.has_assigned_fields:
-            growth += self._add_fields(entry)
-        if draft.alarms:
-            growth += self._quota.growth_of_alarms(draft.alarms)
-        return entry, math.ceil(growth)
-
-    def _add_tables(self, entry: Entry) -> float:
         growth = 0.0
-        for rows in self._draft.tables.values():
+        for rows in draft.tables.values():
             if rows.field is None:
                 continue
             if rows.cleared is not None and rows.size > _MAX_TABLE_OVERHEAD * self._max_entry_bytes:
-                raise entry_too_large(self._draft.where, self._max_entry_bytes)
+                raise entry_too_large(where, self._max_entry_bytes)
             if (change := rows.change()) is not None:
                 entry.tables.append(change)
                 growth += rows.growth()
-        return growth
+
+        if draft.has_assigned_fields:
+            growth += self._add_fields(entry)
+        if draft.alarms:
+            entry.alarms += draft.alarms
+            growth += self._quota.growth_of_alarms(draft.alarms)
+        return entry, math.ceil(growth)
 
     def _add_fields(self, entry: Entry) -> int:
         draft = self._draft
@@ -238,8 +235,9 @@ class BatchRun:
 
     def _count(self, entry: Entry, growth: int) -> None:
         """Called for the changes of each accepted command or handler."""
-        self._quota.add(growth, cast("list[AlarmChange]", entry.alarms))
-        self._fields |= entry.fields
+        self._quota.add(growth, self._draft.alarms)
+        if entry.fields:
+            self._fields |= entry.fields
 
     def _accept(self, data: bytes) -> bytes:
         self._last_index += 1
@@ -270,7 +268,7 @@ class BatchRun:
 
         The result is a handler's failure, or None. The clock reports again while an alarm is due.
         """
-        entry = Entry(_PASS_TIME.__name__, b"", [], {}, [report], self._schema)
+        entry = Entry(_PASS_TIME.__name__, b"", [], {}, [report], self._schema, self._version)
         room = self._max_entry_bytes - len(self._schema or b"")
         failures: list[AlarmFailure] = []
         is_first = True
@@ -279,7 +277,7 @@ class BatchRun:
             if name in self._quota.changed_alarms:
                 continue
             effects, growth, rejection = self._handle_alarm(name)
-            size = len(self._encode(effects)) + len(name.encode()) + _CANCEL_BYTES
+            size = len(encode_entry(effects)) + len(name.encode()) + _CANCEL_BYTES
             if size > room and not is_first:
                 if rejection is None:
                     self._undo()
@@ -303,7 +301,7 @@ class BatchRun:
 
         failure = min(failures, key=lambda one: one.is_postponed, default=None)  # a lost alarm matters more
         entry.result = msgpack.encode(failure)
-        return self._accept(self._encode(entry))
+        return self._accept(encode_entry(entry))
 
     def _due_alarms(self) -> list[str]:
         alarms = self._binding.contents.alarms
@@ -318,7 +316,7 @@ class BatchRun:
         self._batch.begin_call(self._position, where)
         try:
             effects, growth = self._run(where, _call_handler, name)
-            if len(self._encode(effects)) + len(name.encode()) > self._max_entry_bytes:
+            if len(encode_entry(effects)) + len(name.encode()) > self._max_entry_bytes:
                 raise entry_too_large(where, self._max_entry_bytes)
         except BaseException as error:
             rejection = self._rejection(error)

@@ -21,7 +21,7 @@ from ..._values.codec.compare import is_immutable
 from ..rows.row_type import RowType
 from ..state.log_entries import AlarmChange
 from .nested_calls import NestedCall
-from .size_limits import RowMemory, rows_too_large
+from .size_limits import ASSIGNED_SAMPLE_INTERVAL, RowMemory, rows_too_large
 from .table_draft import UNENCODED, TableDraft
 
 #: Immutable rows are held in up to this share of the memory. Further ones are decoded at each read.
@@ -191,15 +191,15 @@ class Draft:
         """Returns the object for a stored row."""
         rows = self.use(table)
         declared = rows.declared
-        for call in self.calls if declared.has_mutable_rows else ():
-            call.touch(rows, key)
+        if self.calls and declared.has_mutable_rows:
+            for call in self.calls:
+                call.touch(rows, key)
         if (item := rows.held.get(key)) is not None:
             return item[0]
 
         value = declared.decode(data)
-        if declared.has_mutable_rows or declared.row_defaults:  # the row may have an older encoding
-            data = declared.encode_decoded(value, data)
-        self._hold(rows, key, value, data)
+        may_have_older_encoding = declared.has_mutable_rows or declared.row_defaults
+        self._hold(rows, key, value, declared.encode_decoded(value, data) if may_have_older_encoding else data, data)
         return value
 
     def write(self, table: Table[Any, Any], key: bytes, value: Any) -> None:
@@ -210,28 +210,37 @@ class Draft:
         item = rows.held.get(key)
         if item is None or item[0] is not value:  # otherwise it is stored at the end, if it has changed
             self._assign(rows, key, value)
-            self._check_memory(rows)
 
     def _assign(self, rows: TableDraft, key: bytes, value: Any) -> None:
         declared, item = rows.declared, rows.held.get(key)
-        unchanged = rows.get(key) if item is None else item[1]
+        row = rows.get(key) if item is None else item[3]
+        unchanged = row if item is None else item[1]
 
         # A row that cannot change needs no second check, and rows move between copies only if they are stored.
         if not declared.has_mutable_rows or self.copies:
-            data = rows.encode((value, unchanged or UNENCODED, 0))
-            if data != unchanged:
-                rows.put(key, data)
-            self._hold_assigned(rows, key, value, data)
+            data = rows.encode(value, unchanged or UNENCODED)
+            self._put(rows, key, value, data, row if row is not None and data == unchanged else data)
             return
 
-        if unchanged is None:
-            rows.put(key, UNENCODED)
+        is_sample = (len(rows.assigned) + 1) % ASSIGNED_SAMPLE_INTERVAL == 0
+        size = self._memory.of_sample(declared, key, value) if is_sample else 0
+        if row is None:
+            rows.reserve(key)
         if item is not None:
             self._release(rows, key)
+        rows.held[key] = value, unchanged or UNENCODED, size, row or UNENCODED
         rows.assigned.append(key)
-        size = self._memory.of_assigned_row(declared, key, value, len(rows.assigned))
-        rows.held[key] = value, unchanged or UNENCODED, size
-        self.mutable_bytes += size
+        if size:
+            self.mutable_bytes += size
+            self._check_memory(rows)
+
+    def _put(self, rows: TableDraft, key: bytes, value: Any, encoded: bytes, row: bytes) -> None:
+        """Assigns a value that has been encoded. The `row` to store may have further fields."""
+        rows.put(key, row)
+        self._release(rows, key)
+        if rows.declared.has_mutable_rows or is_immutable(value):  # a table of tuples also takes a list
+            self._hold(rows, key, value, encoded, row)
+        self._check_memory(rows)
 
     def before_delete(self, table: Table[Any, Any], key: bytes) -> None:
         rows = self.use(table)
@@ -338,21 +347,16 @@ class Draft:
 
     # ---- memory ------------------------------------------------------------------------------------------------------
 
-    def _hold(self, rows: TableDraft, key: bytes, value: Any, unchanged: bytes) -> None:
+    def _hold(self, rows: TableDraft, key: bytes, value: Any, unchanged: bytes, row: bytes) -> None:
         if rows.declared.has_mutable_rows:
             size = self._memory.of_row(rows.declared, key, value, unchanged)
-            rows.held[key] = value, unchanged, size
+            rows.held[key] = value, unchanged, size, row
             self.mutable_bytes += size
             self._check_memory(rows)
         elif self.immutable_bytes < self._memory.limit * _IMMUTABLE_SHARE:
             size = self._memory.of_row(rows.declared, key, value, unchanged)
-            rows.held[key] = value, unchanged, size
+            rows.held[key] = value, unchanged, size, row
             self.immutable_bytes += size
-
-    def _hold_assigned(self, rows: TableDraft, key: bytes, value: Any, data: bytes) -> None:
-        self._release(rows, key)
-        if rows.declared.has_mutable_rows or is_immutable(value):  # a table of tuples also takes a list
-            self._hold(rows, key, value, data)
 
     def _release(self, rows: TableDraft, key: bytes) -> None:
         item = rows.held.pop(key, None)
@@ -366,7 +370,8 @@ class Draft:
     def _store_rows(self, rows: TableDraft) -> None:
         for key in rows.held if rows.declared.has_mutable_rows else ():
             rows.store_row(key)
-            self._check_memory(rows)
+            if rows.memory > self._memory.limit:
+                self._check_memory(rows)
 
     def _check_memory(self, rows: TableDraft) -> None:
         limit = self._memory.limit

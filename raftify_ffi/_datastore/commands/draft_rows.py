@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from threading import get_ident
 from typing import Any, Final
 
-from ..._tables.byte_table import ByteTable, end_of_prefix, stored_size
+from ..._tables.byte_table import ByteTable, end_of_prefix, size_change
 from ..state.contents import write_rows
 
 #: More changes than this are moved into a copy of the table, which keeps the sorted list of their keys short.
@@ -16,7 +16,7 @@ _MAX_CHANGES: Final = 4096
 #: A scan or a count merges at least this many changes, instead of copying the table.
 _MIN_MERGED_CHANGES: Final = 32
 
-_UNCHANGED: Final[Any] = object()
+UNCHANGED: Final[Any] = object()
 
 
 class DraftRows:
@@ -44,8 +44,8 @@ class DraftRows:
         return self._length
 
     def get(self, key: bytes) -> bytes | None:
-        value: bytes | None = self._changed.get(key, _UNCHANGED)
-        return self._base.get(key) if value is _UNCHANGED else value
+        value: bytes | None = self._changed.get(key, UNCHANGED)
+        return self._base.get(key) if value is UNCHANGED else value
 
     def find_prefix(self, prefix: bytes) -> tuple[bytes, bytes] | None:
         at = bisect_left(self._keys, prefix)
@@ -120,15 +120,16 @@ class DraftRows:
         return self.put(key, None)
 
     def _replace(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        growth = stored_size(key, new) - stored_size(key, old)
+        """The two values must differ."""
+        growth = size_change(key, old, new)
         if key not in self._changed:
             if len(self._keys) >= _MAX_CHANGES:
                 self._rebase(self.merged())
-            self._changed[key] = old
             insort(self._keys, key)
 
         self._changed[key] = new
-        self._length += (old is None) - (new is None)
+        if old is None or new is None:
+            self._length += 1 if old is None else -1
         self.size += growth
         self.write_count += 1
 

@@ -112,7 +112,7 @@ class NestedCall:
     def _check_not_in_rows(self, changed: set[int]) -> None:
         """The query may change an argument that is no part of a row."""
         for rows in filter(self._draft.is_in_state, self._draft.tables.values()):
-            for key, (value, _, _) in rows.held.items():
+            for key, (value, *_) in rows.held.items():
                 if not changed.isdisjoint(ids_within(value)):
                     raise self._row_error(rows, key)
 
@@ -136,6 +136,6 @@ def _has_changed(rows: TableDraft, key: bytes, stored: bytes | None) -> bool:
     if item is None or not rows.declared.has_mutable_rows:
         return False
     try:
-        return rows.encode(item) != item[1] or rows.get(key) != stored
+        return rows.encode(item[0], item[1]) != item[1] or item[3] != stored
     except TypeError:
         return True

@@ -46,16 +46,17 @@ class _OlderTable(TableDraft):
 
     def store_row(self, key: bytes) -> None:
         unknown = self._unknown()
-        value, unchanged, size = item = self.held[key]
+        value, unchanged, size, _ = self.held[key]
         if not self.is_concerned:
             if unknown.has_needed_values:
                 unknown.check_conversion(_RowName(self.table, key), value)
             return super().store_row(key)
 
-        origin, data = self.origins[key], self.encode(item)
+        origin, data = self.origins[key], self.encode(value, unchanged)
         if data != unchanged or not unknown.has_same_objects(origin, self.declared, value):
-            self.put(key, unknown.before_write(origin, self.declared, data, value))
-            self.held[key] = value, data, size
+            row = unknown.before_write(origin, self.declared, data, value)
+            self.put(key, row)
+            self.held[key] = value, data, size, row
 
     def used_keys(self) -> list[bytes]:
         return [*self.held, *self.origins]
@@ -141,9 +142,9 @@ class OlderDraft(Draft):
                 self._unknown.check_overwrite(name, declared, previous)
 
         data = declared.encode_change(value, previous)
-        rows.put(key, self._unknown.before_write(origin, declared, data, value))
+        row = self._unknown.before_write(origin, declared, data, value)
         rows.origins[key] = origin
-        self._hold_assigned(rows, key, value, data)
+        self._put(rows, key, value, data, row)
 
     def before_delete(self, table: Table[Any, Any], key: bytes) -> None:
         super().before_delete(table, key)

@@ -1,25 +1,33 @@
-"""Decides whether the growth of a batch's commands fits into the state quota (S28, state quota)."""
+"""Decides whether a batch's commands fit into the state quota (S28, state quota) and on the disks (S38, disk space)."""
 
+import sys
 from collections.abc import Iterable
 from typing import Final
 
 from ..._capacity.limits import Limit
 from ..._classes.timed import Alarms, alarm_size
+from ..._errors import QuotaExceeded
 from ..._machine.view import MachineView
-from ..._model.prepare import FULL, Verdict
+from ..._model.prepare import FULL, PrepareBatch, Verdict
 from ..state.log_entries import AlarmChange, CancelAlarm
 
 #: Until a batch has added this much, the engine's flag decides alone. Reading the quota costs more than a small command.
 _UNCHECKED_GROWTH_BYTES: Final = 4096
+#: A command frees disk space if it removes more than its entry takes. This much is allowed for the names in the entry.
+_ENTRY_SLACK_BYTES: Final = 1024
+_MIN_BATCH_BYTES: Final = 64 << 10
 
 
 class BatchQuota:
-    """Adds up what the accepted commands of one batch have added. A command that adds nothing always fits."""
+    """Adds up what the accepted commands of one batch have added. A command that adds nothing fits into any quota."""
 
-    def __init__(self, machine: MachineView, alarms: Alarms, *, is_full: bool) -> None:
+    def __init__(self, machine: MachineView, alarms: Alarms, batch: PrepareBatch) -> None:
         self._machine = machine
         self._alarms = alarms
-        self._is_full = is_full
+        self._is_full = batch.full
+        self._disk = batch.disk
+        #: The batch ends once its entries have this size, so that each command has nearly all of the disks' room.
+        self.max_batch_bytes = sys.maxsize if batch.disk is None else max(batch.disk.for_growth // 8, _MIN_BATCH_BYTES)
         self._growth = 0
         #: The committed size, once the quota has been read.
         self._size: int | None = None
@@ -33,8 +41,15 @@ class BatchQuota:
             growth += (is_set - was_set) * alarm_size(name)
         return growth
 
-    def objection(self, growth: int) -> Verdict | None:
-        """Returns None if a command that adds this many bytes fits."""
+    def objection(self, growth: int, entry_bytes: int) -> Verdict | None:
+        """Returns None if a command fits that adds `growth` bytes to the state, and `entry_bytes` to the log."""
+        # An entry counts twice, for the log and for the snapshot. Even an update must leave the room for that snapshot,
+        # or the log could never be compacted again.
+        if self._disk is not None and 2 * entry_bytes > self._disk.for_growth:
+            frees_disk = growth < 0 and entry_bytes <= _ENTRY_SLACK_BYTES - growth
+            if not frees_disk:
+                return QuotaExceeded(f"the write was rejected, because {self._disk.reason}")
+
         if growth <= 0:
             return None
         if self._is_full:

@@ -2,7 +2,6 @@
 
 import functools
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from ..._classes.size.decoding_memory import MAX_RECORD_EXPANSION, value_meter
@@ -16,7 +15,7 @@ _SAMPLE_INTERVAL_BYTES: Final = 4096
 #: The memory for each stored byte, until a row of its table has been measured.
 _ASSUMED_EXPANSION: Final = 8.0
 #: An assigned row is not encoded until its command ends. One in this many is, and stands for the others.
-_ASSIGNED_SAMPLE_INTERVAL: Final = 16
+ASSIGNED_SAMPLE_INTERVAL: Final = 16
 
 _PAGING_ADVICE: Final = (
     "page through the table with several calls, each of which handles a limited number of rows and returns the last key, "
@@ -50,8 +49,8 @@ class RowMemory:
         # Even at the worst expansion, the rows before the first sample take only a part of the memory.
         self._bytes_until_sample = limit // (8 * MAX_RECORD_EXPANSION)
         self._expansions: dict[TableType, float] = {}
-        #: The id of the last row. One object may be assigned to many keys.
-        self._last_id = 0
+        #: One object may be assigned to many keys.
+        self._last_value: object = object()
 
     def of_row(self, declared: TableType, key: bytes, value: Any, data: bytes) -> int:
         size = len(key) + len(data)
@@ -60,17 +59,17 @@ class RowMemory:
             self._bytes_until_sample = _SAMPLE_INTERVAL_BYTES
             self._expansions[declared] = _meter_of(declared)(data) / size
 
-        is_repeated, self._last_id = id(value) == self._last_id, id(value)
+        is_repeated, self._last_value = value is self._last_value, value
         expansion = 0 if is_repeated else self._expansions.get(declared, _ASSUMED_EXPANSION)
         return _HELD_ROW_BYTES + int(size * (2 + expansion))
 
-    def of_assigned_row(self, declared: TableType, key: bytes, value: Any, number: int) -> int:
-        """`number` counts the command's assignments to this table, from 1."""
-        if not number % _ASSIGNED_SAMPLE_INTERVAL:
-            with suppress(TypeError):  # the command may yet correct it
-                return _ASSIGNED_SAMPLE_INTERVAL * self.of_row(declared, key, value, declared.encode(value))
-        self._last_id = id(value)
-        return 0
+    def of_sample(self, declared: TableType, key: bytes, value: Any) -> int:
+        """Returns the memory of an assigned row, and of those that it stands for."""
+        try:
+            data = declared.encode(value)
+        except TypeError:  # the command may yet correct it
+            return ASSIGNED_SAMPLE_INTERVAL * _HELD_ROW_BYTES
+        return ASSIGNED_SAMPLE_INTERVAL * self.of_row(declared, key, value, data)
 
 
 @functools.lru_cache(maxsize=256)

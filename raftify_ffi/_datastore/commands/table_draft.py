@@ -1,21 +1,25 @@
 """`TableDraft`: one table's rows in a draft, and the objects that the running command holds of them."""
 
 from collections.abc import Iterator
+from operator import eq
 from threading import get_ident
 from typing import Any, Final, cast
 
 from ..._tables.byte_table import ByteTable
-from ..._tables.changes import HeldRow
 from ..._tables.typed import Table
 from ..indexes.unique import check_unique
 from ..rows.row_type import RowType
 from ..state.log_entries import TableChange
-from .draft_rows import DraftRows
+from .draft_rows import UNCHANGED, DraftRows
 
 #: The row under a new key, until the command's object is encoded. No encoded value is empty.
 UNENCODED: Final = b""
 #: The memory for remembering a written key and its previous row, besides the bytes of the new row.
 _WRITTEN_KEY_BYTES: Final = 250
+
+#: A row's object, its encoding while it is unchanged, its memory, and the draft's row. The latter differs from the second
+#: item if another release has encoded it.
+HeldRow = tuple[Any, bytes, int, bytes]
 
 
 class TableDraft(DraftRows):
@@ -23,6 +27,7 @@ class TableDraft(DraftRows):
 
     __slots__ = (
         "_accepted_size", "assigned", "cleared", "committed", "declared", "field", "held", "memory", "previous", "table",
+        "written",
     )  # fmt: skip
 
     def __init__(self, table: Table[Any, Any], committed: ByteTable, field: str | None = None) -> None:
@@ -42,7 +47,9 @@ class TableDraft(DraftRows):
         self.assigned: list[bytes] = []
         #: The first row of each key that has been written, or None if the key was absent.
         self.previous: dict[bytes, bytes | None] = {}
-        #: What the first `clear` has removed, with the `previous` of that moment.
+        #: Their current rows.
+        self.written: dict[bytes, bytes | None] = {}
+        #: What the first `clear` has removed, with these two dicts of that moment.
         self.cleared: TableDraft | None = None
         #: The bytes that the written rows need.
         self.memory = 0
@@ -64,8 +71,9 @@ class TableDraft(DraftRows):
 
     def get(self, key: bytes) -> bytes | None:
         if key in self.held and get_ident() != self._thread and (item := self.held.get(key)):
-            return self.encode(item)
-        return super().get(key)
+            return self.encode(item[0], item[1])
+        row: bytes | None = self._changed.get(key, UNCHANGED)
+        return self._base.get(key) if row is UNCHANGED else row
 
     def scan(
         self, start: bytes = b"", stop: bytes | None = None, reverse: bool = False
@@ -78,7 +86,7 @@ class TableDraft(DraftRows):
     def __copy__(self) -> ByteTable:
         rows = self.merged()
         for key, item in list(self.held.items()) if get_ident() != self._thread else ():
-            rows.put(key, self.encode(item))
+            rows.put(key, self.encode(item[0], item[1]))
         return rows
 
     # ---- writing -----------------------------------------------------------------------------------------------------
@@ -91,8 +99,13 @@ class TableDraft(DraftRows):
             self.memory += len(new or b"") + len(key) + _WRITTEN_KEY_BYTES
 
         super()._replace(key, old, new)
+        self.written[key] = new
         if self.observer is not None and (old or new):  # an unencoded row is in no index
             self.observer.after_write(key, old or None, new or None)
+
+    def reserve(self, key: bytes) -> None:
+        """Adds a key that is absent, for an object that is not encoded yet."""
+        self._replace(key, None, UNENCODED)
 
     def clear(self) -> None:
         if len(self):
@@ -118,12 +131,12 @@ class TableDraft(DraftRows):
             self.observer.before_swap(other)
         super().swap(other)
         self.previous, other.previous = other.previous, self.previous
+        self.written, other.written = other.written, self.written
 
     # ---- held rows ---------------------------------------------------------------------------------------------------
 
-    def encode(self, item: HeldRow) -> bytes:
+    def encode(self, value: Any, unchanged: bytes) -> bytes:
         """Raises `TypeError` for an invalid row."""
-        value, unchanged, _ = item
         try:
             return self.declared.encode(value)
         except TypeError:
@@ -133,10 +146,11 @@ class TableDraft(DraftRows):
 
     def store_row(self, key: bytes) -> None:
         """Writes a held row if it has changed. Raises `TypeError` if it is invalid."""
-        value, unchanged, size = item = self.held[key]
-        if (data := self.encode(item)) != unchanged:
-            self.put(key, data)
-            self.held[key] = value, data, size
+        value, unchanged, size, row = self.held[key]
+        if (data := self.encode(value, unchanged)) != unchanged:
+            if data != row:
+                self._replace(key, row, data)
+            self.held[key] = value, data, size, data
 
     def store_assigned_rows(self) -> None:
         for key in self.assigned:
@@ -180,14 +194,15 @@ class TableDraft(DraftRows):
     def change(self) -> TableChange | None:
         """Returns what the command has done to a table of the state."""
         assert self.field is not None
+        rows = self.written
         if self.cleared is not None:
-            return TableChange(self.field, True, dict(self.scan()))
+            rows = dict(self.scan())
+        elif any(map(eq, rows.values(), self.previous.values())):  # a row has been changed back
+            rows = {key: row for key, row in rows.items() if row != self.previous[key]}
 
-        rows = {}
-        for key, before in self.previous.items():
-            if (row := super().get(key)) != before:
-                rows[key] = row
-        return TableChange(self.field, False, rows) if rows else None
+        if UNENCODED in rows.values():  # the command has caught an exception, such as `RecursionError`
+            raise RuntimeError(f"an assignment to {self.declared.where} was interrupted, so the command was undone")
+        return TableChange(self.field, self.cleared is not None, rows) if rows or self.cleared is not None else None
 
     def growth(self) -> float:
         return self._size_with_indexes() - self._accepted_size
@@ -202,10 +217,9 @@ class TableDraft(DraftRows):
         """Keeps the rows as they are."""
         if self.previous or self.cleared is not None:
             self._accepted_size = self._size_with_indexes()
-            self.previous, self.cleared = {}, None
+            self.previous, self.written, self.cleared, self.memory = {}, {}, None, 0
         self.held.clear()
         self.assigned.clear()
-        self.memory = 0
 
     def close(self) -> None:
         """Gives the table its own rows again."""

@@ -10,7 +10,6 @@ from itertools import compress, count, islice, repeat
 from operator import attrgetter, is_not, itemgetter
 from typing import Any, Final, Protocol
 
-from ..._tables.changes import HeldRow
 from .index_entries import IndexDefinition
 from .row_reader import ROW_ERRORS
 
@@ -23,7 +22,9 @@ _MUTABLE_TYPES: Final = (list, bytearray)
 class RowHolder(Protocol):
     """A table in a draft, or in the transaction of `__init__` or `upgrade`."""
 
-    held: dict[bytes, HeldRow]
+    @property
+    def held(self) -> dict[bytes, Any]:
+        """Each item is a tuple that starts with the row's object, and its encoding when it was last stored."""
 
     def store_row(self, key: bytes) -> None: ...
 

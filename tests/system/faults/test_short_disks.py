@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import DiskFull, QuotaExceeded, Raft, RaftServiceClient, SnapshotFailed, kit
+from raftify_ffi import Datastore, DiskFull, QuotaExceeded, Raft, RaftServiceClient, SnapshotFailed, Table, command, kit
 from raftify_ffi.cli._status import assess
 from raftify_ffi.kit import SharedState, SqliteStore
 from support.harness import elect, free_addrs, one_node, quick_config, running, wait_settled
@@ -219,3 +219,47 @@ async def test_updates_and_backups_do_not_fill_the_disk_of_a_database_near_its_q
             if number < 2:
                 await client.backup(tmp_path / f"backup-{number}")
         assert await db.query("SELECT count(*) FROM files", timeout=TIMEOUT) == [(rows,)]
+
+
+class Documents(Datastore):
+    bodies: Table[int, bytes]
+
+    @command
+    def save(self, first: int, count: int) -> None:
+        for key in range(first, first + count):
+            self.bodies[key] = os.urandom(VALUE_BYTES)
+
+    @command
+    def delete(self, first: int, count: int) -> None:
+        for key in range(first, first + count):
+            del self.bodies[key]
+
+
+async def test_a_datastores_updates_leave_the_room_to_recover_from_a_short_disk(
+    small_disks: Callable[[int], Path],
+) -> None:
+    async with nodes_on([small_disks(16)], Documents) as (node,):
+
+        async def is_saved(first: int, count: int) -> bool:
+            with suppress(QuotaExceeded):
+                await node.within(TIMEOUT).call(Documents.save, first, count)
+                return True
+            return False
+
+        rows = 0
+        while await is_saved(rows, 1):
+            rows += 1
+
+        with pytest.raises(QuotaExceeded, match="node 1 is short of disk space; delete data"):
+            await node.within(TIMEOUT).call(Documents.save, 0, rows // 2)
+        for count in [5] * 10 + [1] * 20:
+            await is_saved(0, count)
+
+        await node.within(TIMEOUT).call(Documents.delete, 0, rows // 2)
+        await until(lambda: is_saved(0, 1))
+
+
+async def test_a_datastore_takes_updates_of_twice_the_size_of_its_disk(small_disks: Callable[[int], Path]) -> None:
+    async with nodes_on([small_disks(16)], Documents) as (node,):
+        for _ in range(16):
+            await asyncio.gather(*(node.within(TIMEOUT).call(Documents.save, key, 1) for key in range(20)))
