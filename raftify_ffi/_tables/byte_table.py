@@ -97,7 +97,7 @@ class WriteObserver(Protocol):
 class ByteTable(TableBacked, Account):
     """The table is its own account. A write may give the `name` to which its growth is charged."""
 
-    __slots__ = ("_bounds", "_changes", "_large", "_length", "_owns_large", "_pages", "is_damaged", "observer")
+    __slots__ = ("_bounds", "_changes", "_large", "_length", "_owns_large", "_pages", "observer")
 
     def __init__(self) -> None:
         super().__init__()
@@ -112,8 +112,6 @@ class ByteTable(TableBacked, Account):
         self._length = 0
         #: Tells a scan that its page may be out of date.
         self._changes = 0
-        #: Whether a write has run out of memory halfway, which can leave the pages or the length wrong.
-        self.is_damaged = False
         #: A copy of the table has none.
         self.observer: WriteObserver | None = None
 
@@ -164,7 +162,7 @@ class ByteTable(TableBacked, Account):
         self._pages, self._large, self._bounds, self._length, page_bytes, size = state
         self._owns_large = [False] * len(self._pages)
         self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
-        self.is_damaged, self.observer = False, None
+        self.observer = None
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -242,50 +240,46 @@ class ByteTable(TableBacked, Account):
         number = bisect_right(self._bounds, key)
         page, large = self._pages[number], self._large[number]
         head = _START + key.replace(b"\0", _ZERO) + _VALUE
-        try:
-            if was_large := key in large:
-                old = large[key]
-            elif (at := page.rfind(head)) < 0:
-                old = None
-            else:
-                at += len(head)
-                end = page.find(_START, at)
-                old = page[at:end].replace(_ESCAPE, ESCAPED_BYTE)
-            value = merge(old, value) if merge and old is not None else header + value
+        if was_large := key in large:
+            old = large[key]
+        elif (at := page.rfind(head)) < 0:
+            old = None
+        else:
+            at += len(head)
+            end = page.find(_START, at)
+            old = page[at:end].replace(_ESCAPE, ESCAPED_BYTE)
+        value = merge(old, value) if merge and old is not None else header + value
 
-            growth: float = 0
-            if len(value) > _MAX_INLINE_BYTES:
-                (large if self._owns_large[number] else self._take_large(number))[key] = value
-                stored, growth = _LARGE, len(key) + len(value) + _LARGE_OVERHEAD_BYTES
-            else:
-                stored = value.replace(ESCAPED_BYTE, _ESCAPE)
+        growth: float = 0
+        if len(value) > _MAX_INLINE_BYTES:
+            (large if self._owns_large[number] else self._take_large(number))[key] = value
+            stored, growth = _LARGE, len(key) + len(value) + _LARGE_OVERHEAD_BYTES
+        else:
+            stored = value.replace(ESCAPED_BYTE, _ESCAPE)
 
-            if old is None:
-                new = b"".join((page, head[2:], stored, _START))
-                self._length += 1
-            elif not was_large:
-                new = b"".join((page[:at], stored, page[end:]))
-            else:
-                new, growth = page, growth - len(key) - len(old) - _LARGE_OVERHEAD_BYTES
-                if len(value) <= _MAX_INLINE_BYTES:
-                    new = page.replace(head + _LARGE, head + stored)
-                    del self._take_large(number)[key]
-            self._pages[number] = new
-            self._changes += 1
+        if old is None:
+            new = b"".join((page, head[2:], stored, _START))
+            self._length += 1
+        elif not was_large:
+            new = b"".join((page[:at], stored, page[end:]))
+        else:
+            new, growth = page, growth - len(key) - len(old) - _LARGE_OVERHEAD_BYTES
+            if len(value) <= _MAX_INLINE_BYTES:
+                new = page.replace(head + _LARGE, head + stored)
+                del self._take_large(number)[key]
+        self._pages[number] = new
+        self._changes += 1
 
-            if growth := growth + _PAGE_FACTOR * (len(new) - len(page)):
-                self.size += growth  # `charge`, without a call for every write
-                if (ledger := self.ledger) is not None:
-                    ledger.total += growth
-                    if ledger.by_prefix and self.counts_by_prefix:
-                        ledger.charge_prefix(name, growth)
-            if self.observer is not None:
-                self.observer.after_write(key, old, value)
-            if len(new) > _MAX_PAGE_BYTES:
-                self._split(number, head[2:] if old is None else b"")
-        except MemoryError:
-            self.is_damaged = True
-            raise
+        if growth := growth + _PAGE_FACTOR * (len(new) - len(page)):
+            self.size += growth  # `charge`, without a call for every write
+            if (ledger := self.ledger) is not None:
+                ledger.total += growth
+                if ledger.by_prefix and self.counts_by_prefix:
+                    ledger.charge_prefix(name, growth)
+        if self.observer is not None:
+            self.observer.after_write(key, old, value)
+        if len(new) > _MAX_PAGE_BYTES:
+            self._split(number, head[2:] if old is None else b"")
         return old
 
     def pop(self, key: bytes, name: str = "") -> bytes | None:
@@ -296,23 +290,19 @@ class ByteTable(TableBacked, Account):
             return None
         end = page.find(_START, start + 2)
         stored = page[start + len(head) : end]
-        try:
-            if stored == _LARGE:
-                old = self._take_large(number).pop(key)
-                large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
-            else:
-                old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
-            self._pages[number] = page = page[:start] + page[end:]
-            self._length -= 1
-            self._changes += 1
-            self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
-            if self.observer is not None:
-                self.observer.after_write(key, old, None)
-            if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
-                self._join(max(number - 1, 0))
-        except MemoryError:
-            self.is_damaged = True
-            raise
+        if stored == _LARGE:
+            old = self._take_large(number).pop(key)
+            large_bytes = len(key) + len(old) + _LARGE_OVERHEAD_BYTES
+        else:
+            old, large_bytes = stored.replace(_ESCAPE, ESCAPED_BYTE), 0
+        self._pages[number] = page = page[:start] + page[end:]
+        self._length -= 1
+        self._changes += 1
+        self.charge(name, _PAGE_FACTOR * (start - end) - large_bytes)
+        if self.observer is not None:
+            self.observer.after_write(key, old, None)
+        if len(page) < _MAX_PAGE_BYTES // 4 and self._bounds:
+            self._join(max(number - 1, 0))
         return old
 
     def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:

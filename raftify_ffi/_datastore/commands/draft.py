@@ -8,7 +8,7 @@ import copy
 import functools
 from collections.abc import Callable
 from operator import is_not
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ..._classes.definition.methods import Method
 from ..._context.moment import RUNNING, outside_transaction
@@ -170,7 +170,7 @@ class Draft:
         """`field` is needed only for a table that the object does not have."""
         rows = self._opened.get(id(table))
         if rows is None:
-            declared = table.declared
+            declared = cast("RowType | None", table.declared)
             if declared is not None and self._committed_attributes.get(declared.field) is table:
                 field = declared.field
                 if declared.indexes is not None:

@@ -24,8 +24,6 @@ class DraftRows:
 
     __slots__ = ("_base", "_changed", "_keys", "_length", "_thread", "observer", "size", "write_count")
 
-    is_damaged = False
-
     def __init__(self, base: ByteTable) -> None:
         self._base = base
         #: None stands for a deleted entry.

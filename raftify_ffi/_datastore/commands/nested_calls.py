@@ -84,8 +84,8 @@ class NestedCall:
                 call._keys.popitem()
 
         restore_attributes(draft.attributes, self._attributes)
-        for changes, length in zip((draft.alarms, draft.postponed, draft.copies), self._lengths):
-            del changes[length:]
+        alarms, postponed, copies = self._lengths
+        del draft.alarms[alarms:], draft.postponed[postponed:], draft.copies[copies:]
         draft.mutable_bytes, draft.immutable_bytes = self._held_bytes
 
     # ---- a query -----------------------------------------------------------------------------------------------------

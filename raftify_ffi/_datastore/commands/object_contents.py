@@ -77,13 +77,14 @@ class SavedContents:
         pending = list(values)
         while pending:
             value = pending.pop()
-            kind = _kind_of(type(value))
+            cls: type = type(value)
+            kind = _kind_of(cls)
             if kind is None or id(value) in self._saved:
                 continue
 
             contents = kind.contents(value)
             self._saved[id(value)] = value, kind, contents
-            if type(kind) is _Record and type(value).__dictoffset__:
+            if type(kind) is _Record and cls.__dictoffset__:
                 self._attributes.append((value, vars(value).copy()))
             if any(map(_kind_of, set(map(type, contents)))):
                 pending += contents

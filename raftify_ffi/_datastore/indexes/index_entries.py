@@ -199,8 +199,6 @@ class TableIndexes:
     def flush(self) -> None:
         """Brings every index up to date."""
         if self._flushing:
-            if any(entries.is_damaged for entries in self._accounts):
-                raise MemoryError("a write to an index ran out of memory halfway")
             self._finish_flush()
 
         if writes := self._writes:
