@@ -7,18 +7,36 @@ call touches are saved, and whatever its arguments reach.
 import functools
 from collections.abc import Callable
 from operator import is_not
-from typing import Any
+from typing import Any, Protocol
 
 from ..._classes.definition.methods import Method, Query
 from ..._tables.changes import restore_attributes
 from ..._util.blame import blame
 from .object_contents import SavedContents, ids_within
 from .table_draft import TableDraft
-lazy from .draft import Draft
+
+
+class OpenDraft(Protocol):
+    """What a call uses of its `Draft`."""
+
+    state: Any
+    attributes: dict[str, Any]
+    where: str
+    tables: dict[int, TableDraft]
+    alarms: list[Any]
+    postponed: list[Any]
+    copies: list[Any]
+    calls: list[NestedCall]
+    mutable_bytes: int
+    immutable_bytes: int
+
+    def is_in_state(self, rows: TableDraft) -> bool: ...
+
+    def reject(self, error: Exception) -> Exception: ...
 
 
 class NestedCall:
-    def __init__(self, draft: Draft, method: Method[Any, Any, Any], arguments: tuple[Any, ...]) -> None:
+    def __init__(self, draft: OpenDraft, method: Method[Any, Any, Any], arguments: tuple[Any, ...]) -> None:
         self._draft = draft
         self._method = method
         self._attributes = draft.attributes.copy()
