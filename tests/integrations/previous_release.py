@@ -45,14 +45,20 @@ OPTIONS = [
     "--ignore=tests/system/examples/test_benches.py",
 ]
 
-#: Lines of the release's tests that assume more than its manual promises, and their replacements. Pages and examples
-#: stay as they are.
+#: Lines of the release's tests that assume more than its manual promises, or need an upgrade step, and their
+#: replacements. Pages and examples stay as they are.
 CORRECTIONS = {
     # A later release may know more library formats.
     "format 10; this release supports up to 9": (
         f"format {NEWEST_FORMAT + 1}; this release supports up to {NEWEST_FORMAT}"
     ),
     '["raftify", 10, {"version": 2}]': f'["raftify", {NEWEST_FORMAT + 1}, {{"version": 2}}]',
+    # The upgrade step for a new cluster: start all of its voters.
+    'wait_for_line("node 1 is waiting for a majority")': 'wait_for_line("node 1 is waiting for node 2")',
+    'first.wait_for_line("waiting for a majority")': 'first.wait_for_line("node 1 is waiting for node 2")',
+    "nodes.append((raft, raft.run()))\n        async with": (
+        "nodes.append((raft, raft.run()))\n    for node_id, addr in peers.items():\n        async with"
+    ),
     # Private names may change.
     "from raftify_ffi._replicated.machine.machine import Machine": (
         "from raftify_ffi._deterministic.machine import DeterministicMachine as Machine"
