@@ -26,6 +26,7 @@ mod growing;
 mod healthy;
 #[cfg(feature = "known-bugs")]
 mod known_bugs;
+mod moves;
 mod outvoted;
 mod overload;
 mod resend_order;

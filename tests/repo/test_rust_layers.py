@@ -31,7 +31,7 @@ LAYERS = {
         ["failover", "integrity", "leaders", "releases", "tolerance"],
         ["checks"],
         ["network", "requests", "writing"],
-        ["sessions"],
+        ["confirming", "sessions"],
         ["replies"],
         ["applying"],
         ["process"],

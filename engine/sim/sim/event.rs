@@ -112,6 +112,8 @@ pub enum Event {
     },
     Restart(u64),
     Move(u64, String),
+    /// The operator looks whether a moved node still waits for a confirmation.
+    ConfirmMove(Place),
     /// A command that was certainly not done is proposed again.
     Retry(Retry),
     Client,
@@ -147,6 +149,7 @@ impl Event {
             | Event::Fetched { at, .. }
             | Event::Measured { at, .. }
             | Event::Stopping { at, .. }
+            | Event::ConfirmMove(at)
             | Event::Dial { at, .. }
             | Event::Welcome { at, .. }
             | Event::DialFailed { at, .. }

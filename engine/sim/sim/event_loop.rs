@@ -78,6 +78,7 @@ impl World {
             Event::Stopping { at, phase, down } => self.continue_stop(at, phase, down),
             Event::Restart(id) => self.start(id),
             Event::Move(id, addr) => self.relocate(id, addr),
+            Event::ConfirmMove(at) => self.confirm_move(at),
             Event::Late { from, to, body } => self.late(from, to, body),
             Event::Retry(retry) => self.retry(retry),
             Event::Client => self.client_acts(),

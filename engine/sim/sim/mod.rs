@@ -9,6 +9,7 @@ pub mod act;
 pub mod applying;
 pub mod checks;
 pub mod client_state;
+pub mod confirming;
 pub mod disk;
 pub mod draws;
 pub mod event;

@@ -194,6 +194,7 @@ impl World {
         self.after(wait, Event::Tick(at));
         self.wake(at);
         self.after_start(at);
+        self.watch_move(at);
     }
 
     /// Ends the process. Its memory is lost, but what it has written may still be readable.

@@ -66,8 +66,8 @@ impl PeerTable {
         Some(format!(
             "node {id} runs at {addr}, but its cluster knows it at {recorded}, and its peers list no other member. It \
              may be a copy, so it neither votes nor serves. If it has moved, confirm that: raftify_cli member \
-             update-address {addr} {id} {addr}. Never confirm a copy, which would join the original's cluster; \
-             restore a backup instead"
+             update-address {addr} {id} {addr}. If other members have moved too, list all current addresses in its \
+             peers. Never confirm a copy, which would join the original's cluster; restore a backup instead"
         ))
     }
 }
