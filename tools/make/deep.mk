@@ -33,6 +33,7 @@ deep-slow: $(OPTIMISED) $(DEPLOY_TOOLS) ## deep: the tests that take too long fo
 	cargo test $(RUST) --lib -- --ignored storage::
 	cargo test $(RUST) --lib -- $(LMDB_CRASHES)
 	cargo test $(RUST_SIM) -- --ignored healthy::
+	@$(MAKE) sim SIM_SEEDS=250 LONG_SEEDS=20
 	@: 'compile the Go benchmark nodes first, so that the build does not count towards the timeout of a test'
 	! command -v go >/dev/null || $(MAKE) -C benches/peers hashicorp etcd
 	$(PYTEST) -m 'deep and not statements' $(addprefix --ignore=,$(KIT_SIMULATOR) $(LANGUAGES) $(PACKAGING) $(UPGRADES) tests/integrations)

@@ -51,8 +51,9 @@ rust-test: $(TOOLS) ## step: run the Rust tests of real nodes and of the C ABI, 
 
 SIM := cargo test $(RUST_SIM) -- seeds_keep_every_promise --nocapture
 
-SIM_SEEDS ?= 250
-LONG_SEEDS ?= 20
+# `deep-slow` and `deep-seeds` run more.
+SIM_SEEDS ?= 100
+LONG_SEEDS ?= 8
 
 sim: $(TOOLS) ## step: run the simulator from SEED: SIM_SEEDS runs of a few seconds in any cluster, LONG_SEEDS of a minute with 3 to 5 nodes
 	RAFTIFY_SIM_BASE=$(SEED) RAFTIFY_SIM_SEEDS=$(SIM_SEEDS) $(SIM)
