@@ -62,6 +62,8 @@ def size_change(key: bytes, old: bytes | None, new: bytes | None) -> float:
         return -_stored_size(key, old)
     if len(old) > _MAX_INLINE_BYTES < len(new):
         return len(new) - len(old)
+    if len(old) <= _MAX_INLINE_BYTES >= len(new):
+        return _PAGE_FACTOR * (len(new) + new.count(ESCAPED_BYTE) - len(old) - old.count(ESCAPED_BYTE))
     return _stored_size(key, new) - _stored_size(key, old)
 
 

@@ -61,6 +61,7 @@ def run_repair(
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise wrong_call(f"the library has no such command for admins: {error}") from None
     if isinstance(repair, SetField):
+        draft.has_assigned_fields = True
         return _set_field(repair, class_name, binding, fields)
 
     table = _TableRepair(class_name, repair.table, binding, draft)

@@ -70,7 +70,6 @@ class Draft:
 
     def begin(self, where: str) -> None:
         self.where = where
-        self.fields = self.attributes.copy()
 
     def run[T](self, where: str, method: Callable[[Any, Any], T], argument: Any) -> T:
         """Calls `method(state, argument)`, checks what it has changed, and stores its rows in the draft."""
@@ -135,6 +134,8 @@ class Draft:
             else:
                 rows.end_command()
 
+        if self.has_assigned_fields:
+            self.fields = self.attributes.copy()
         self.tables.clear()
         self.alarms.clear()
         self.postponed.clear()

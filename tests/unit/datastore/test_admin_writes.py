@@ -247,7 +247,7 @@ async def test_a_field_is_set_for_the_later_commands_of_its_batch_and_undone_wit
 
     deployment.use_bodies([lambda desk: setattr(desk, "next_id", desk.next_id + 1)])
     increment = deployment.encode(type(deployment.state).run, 0)
-    calls = [increment, by_hand(call="set_field", name="next_id", value=encoded(9)), increment]
+    calls = [increment, by_hand(call="set_field", name="next_id", value=encoded(9)), b"junk", increment]
     deployment.prepare(*calls)
     assert deployment.leader.state.next_id == 5
     assert msgpack.decode(deployment.commit(*calls)[1]) == {"before": encoded(6), "after": encoded(9)}

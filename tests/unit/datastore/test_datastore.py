@@ -438,6 +438,12 @@ def test_a_proposal_that_is_no_call_is_rejected(call):
     assert "raftify.wrong_call" in verdict.to_text()
 
 
+def test_a_call_that_never_runs_leaves_the_earlier_commands_of_its_batch_alone():
+    pair = Pair(Desk)
+    pair.commit(pair.encode(Desk.sign_up, "ann"), b"junk", pair.encode(Desk.sign_up, "bob"))
+    assert pair.state.signups == 2
+
+
 @pytest.mark.parametrize(
     "entry", [["x", b"", [["unknown", False, {}]], {}, [], None, 1], ["x", b"", [], {}, [], None, 1, 1], 7]
 )

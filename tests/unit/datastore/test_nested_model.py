@@ -311,7 +311,10 @@ async def test_nodes_agree_with_the_model_through_dropped_batches_the_quota_and_
     pair, model = Pair(Shop), Model()
     for turn in range(50):
         commands, is_full = [random_command(rng) for _ in range(rng.randint(1, 5))], rng.random() < 0.15
-        verdicts = pair.prepare(*(pair.encode(Shop.outer, steps) for steps in commands), is_full=is_full)
+        calls = [pair.encode(Shop.outer, steps) for steps in commands]
+        junk_at = rng.randrange(len(calls))
+        verdicts = pair.prepare(*calls[:junk_at], b"junk", *calls[junk_at:], is_full=is_full)
+        del verdicts[junk_at]
 
         # A new leader may commit any prefix of a batch.
         committed = len(commands) if rng.random() < 0.8 else rng.randrange(len(commands))
