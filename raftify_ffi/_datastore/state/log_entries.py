@@ -6,7 +6,6 @@ import msgspec
 from msgspec import msgpack
 
 from ..._formats import INTERNAL_PREFIX
-from ..._util.large_values import check_room
 
 #: Nodes reject the first part from clients, and no call starts with the last byte.
 ENTRY_PREFIX: Final = INTERNAL_PREFIX + b"\xc1"
@@ -82,7 +81,6 @@ decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
 
 def encode_entry(entry: Entry) -> bytes:
     """Raises `MemoryError` where msgspec's `encode` would crash (`large_values.py`)."""
-    check_room(len(entry.result))
     buffer = bytearray(_BLANK_ENTRY)
     _encode_into(entry, buffer, len(ENTRY_PREFIX))
     return buffer.take_bytes()

@@ -29,11 +29,11 @@ def test_a_value_that_does_not_fit_fails_its_call(tmp_path, cls, rlimit):
                 client.call(method, 4000)
 
         # A deterministic command's result is its outcome, so it fails only if even one copy does not fit.
-        calls = [(cls.download, 110), (cls.read, 80), (cls.read_parts, 110)]
+        calls = [(cls.download, 110, "memory"), (cls.read, 80, "memory"), (cls.read_parts, 110, "memory")]
         if cls is StoredFiles:
-            calls.append((cls.download_parts, 110))
-        for method, mebibytes in calls:
-            with nodes.phase(method.__name__), pytest.raises(ApplyError, match="memory"):
+            calls.append((cls.download_parts, 110, "max_proposal_size"))
+        for method, mebibytes, reason in calls:
+            with nodes.phase(method.__name__), pytest.raises(ApplyError, match=reason):
                 client.call(method, mebibytes)
             assert client.call(method, 1)
 
