@@ -97,6 +97,8 @@ class Changes:
 
     #: Whether it runs `upgrade`, whose old fields may have rows of other classes.
     is_migration = False
+    #: Whether it has `nested`, which returns what it gets for its object's commands and queries. Only a datastore's draft does.
+    tracks_calls = False
     #: Stays true even if the method catches the error.
     is_too_large = False
     #: What the lookups in indexes have seen of the held rows (`_datastore/indexes/held_rows.py`).
@@ -130,10 +132,6 @@ class Changes:
 
     def before_pass_time(self) -> None:
         """A datastore's draft rejects that call."""
-
-    def nested[F](self, method: Any, state: Any, bound: F) -> F:
-        """Returns what the transaction gets for a command or a query of an object. It runs as a part of the transaction."""
-        return bound
 
     def begin_again(self, fields: dict[str, Any]) -> None:
         """Forgets the changes, which have been committed."""
@@ -201,7 +199,7 @@ class Changes:
     def before_lookup(self, table: TableBackedMapping[Any, Any]) -> None:
         pass
 
-    def before_size(self, table: TableBackedMapping[Any, Any]) -> None:
+    def before_bytes(self, table: TableBackedMapping[Any, Any]) -> None:
         pass
 
     def held_by(self, table: TableBackedMapping[Any, Any]) -> _TableChanges | None:

@@ -98,7 +98,7 @@ class Table[K, V](TableBackedMapping[K, V]):
     def size(self) -> int:
         """The memory that the contents need, in bytes. It is the same on every node."""
         if (changes := RUNNING.changes) is not None:
-            changes.before_size(self)
+            changes.before_bytes(self)
         return super().size
 
     def _scan(
@@ -212,7 +212,9 @@ class Table[K, V](TableBackedMapping[K, V]):
             yield key, value
 
     def entries(self, start: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return self._data.scan(start)
+        if (changes := RUNNING.changes) is not None:
+            changes.before_bytes(self)
+        return self._scan(start)
 
 
 class _Items[K, V](ItemsView[K, V]):

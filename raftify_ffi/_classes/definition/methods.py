@@ -80,11 +80,6 @@ class Method[S, **P, R]:
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
         return self if instance is None else self.function.__get__(instance)
 
-    def _on(self, instance: Any, bound: Callable[..., Any]) -> Any:
-        """A running transaction may want to know of the call."""
-        changes = RUNNING.changes
-        return bound if changes is None else changes.nested(self, instance, bound)
-
     if not TYPE_CHECKING:  # hidden so that type checkers reject the call themselves
 
         def __call__(self, *args: object, **kwargs: object) -> None:
@@ -118,7 +113,11 @@ class Command[S, **P, R](Method[S, P, R]):
     @overload
     def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
-        return self if instance is None else self._on(instance, instance.raft._bound(self.function, instance))
+        if instance is None:
+            return self
+        if (changes := RUNNING.changes) is not None and changes.tracks_calls and changes.state is instance:
+            return changes.nested(self)
+        return instance.raft._bound(self.function, instance)
 
 
 class Query[S, **P, R](Method[S, P, R]):
@@ -131,7 +130,11 @@ class Query[S, **P, R](Method[S, P, R]):
     @overload
     def __get__(self, instance: S, owner: type[Any] | None = None) -> Callable[P, R]: ...
     def __get__(self, instance: Any, owner: type[Any] | None = None) -> Any:
-        return self if instance is None else self._on(instance, self.function.__get__(instance))
+        if instance is None:
+            return self
+        if (changes := RUNNING.changes) is not None and changes.tracks_calls and changes.state is instance:
+            return changes.nested(self)
+        return self.function.__get__(instance)
 
 
 @overload

@@ -5,7 +5,6 @@ all of it, so only applying an entry changes a table or an index.
 """
 
 import copy
-import functools
 from collections.abc import Callable
 from operator import is_not
 from typing import Any, Final, cast
@@ -19,11 +18,14 @@ from ..._tables.typed import Table
 from ..._util.blame import blame
 from ..._values.codec.compare import is_immutable
 from ..rows.row_type import RowType
+from ..state.contents import apply_change
 from ..state.log_entries import AlarmChange
-from .nested_calls import NestedCall
-from .size_limits import ASSIGNED_SAMPLE_INTERVAL, RowMemory, rows_too_large
+from .nested_calls import NestedCall, nested_function
+from .size_limits import RowMemory, rows_too_large
 from .table_draft import UNENCODED, TableDraft
 
+#: An assigned row is not encoded until its command ends. One in this many is, to estimate the memory of the others.
+_ASSIGNED_SAMPLE_INTERVAL: Final = 16
 #: Immutable rows are held in up to this share of the memory. Further ones are decoded at each read.
 _IMMUTABLE_SHARE: Final = 1 / 4
 
@@ -35,6 +37,7 @@ class Draft:
     """While a command runs, tables and alarms find this in `RUNNING.changes`, like the `Changes` of an atomic class."""
 
     is_migration = False
+    tracks_calls = True
 
     def __init__(self, state: Any, check_fields: CheckFields, memory_limit: int) -> None:
         self.state = state
@@ -63,7 +66,14 @@ class Draft:
         self.watched_rows: dict[Any, Any] | None = None
         #: The calls of its own commands and queries that are running, outermost first.
         self.calls: list[NestedCall] = []
-        #: The memory of the held rows.
+        #: For each method, how much of its budget the nested calls have used, and the errors that could not be undone.
+        self.saved_items: dict[Any, int] = {}
+        self.unsaved_failures: list[BaseException] = []
+        self.is_repeated = False
+        #: The assigned rows whose memory is only estimated, and that estimate.
+        self._unmeasured: list[tuple[TableDraft, bytes]] = []
+        self._estimated_bytes = 0
+        #: The memory of the other held rows.
         self.mutable_bytes = self.immutable_bytes = 0
 
     # ---- commands ----------------------------------------------------------------------------------------------------
@@ -76,7 +86,7 @@ class Draft:
         self.begin(where)
         outer, RUNNING.changes = RUNNING.changes, self  # a test may call the command of one object from that of another
         try:
-            result = method(self.state, argument)
+            result = self._call(method, argument)
             self._finish()
         except Exception:
             if self.rejection is not None:  # the command may have turned it into another error
@@ -85,6 +95,21 @@ class Draft:
         finally:
             RUNNING.changes = outer
         return result
+
+    def _call[T](self, method: Callable[[Any, Any], T], argument: Any) -> T:
+        """Runs the method again if it has caught the error of a nested command that was not undone exactly."""
+        try:
+            result = method(self.state, argument)
+            if not self.unsaved_failures:
+                return result
+        except Exception as error:
+            if all(one is error for one in self.unsaved_failures):
+                raise
+
+        self.undo()
+        self.begin(self.where)
+        self.is_repeated = True
+        return method(self.state, argument)
 
     def _finish(self) -> None:
         if self.rejection is not None:
@@ -96,21 +121,25 @@ class Draft:
             self._check_fields(self.where, self.state, before)
             self._follow_moved_tables()
 
-        try:
-            for rows in self.tables.values():
-                if rows.held and self.is_in_state(rows):
-                    self._store_rows(rows)
-        except TypeError as error:
-            text = f"{self.where} was undone, because it left an invalid row: {error}"
-            raise blame(self.where, TypeError(text)) from None
+        others = []
+        for rows in self.tables.values():
+            if self.is_in_state(rows):
+                self._store_rows(rows)
+            elif rows.field is None:
+                others.append(rows)
 
         if self.has_assigned_fields:
             self._adopt_assigned_tables()
         for rows in self.tables.values():
             if rows.field is not None and rows.observer is not None:
                 rows.check_unique(rows.declared.where)
-        for change in self.postponed:
-            outside_transaction(change)
+
+        for rows in others:  # copies, and the tables of other objects
+            rows.store_assigned_rows()
+            if (change := rows.change()) is not None:
+                apply_change(rows.committed, change)
+        for change_alarm in self.postponed:
+            outside_transaction(change_alarm)
 
     def _adopt_assigned_tables(self) -> None:
         """Each field keeps its own table, which gets the rows of the one that was assigned."""
@@ -140,9 +169,13 @@ class Draft:
         self.alarms.clear()
         self.postponed.clear()
         self.copies.clear()
+        self._unmeasured.clear()
+        if self.saved_items:
+            self.saved_items.clear()
+            self.unsaved_failures.clear()
         self.rejection = self.watched_rows = None
-        self.has_assigned_fields = False
-        self.mutable_bytes = self.immutable_bytes = 0
+        self.has_assigned_fields = self.is_repeated = False
+        self.mutable_bytes = self.immutable_bytes = self._estimated_bytes = 0
 
     def undo(self) -> None:
         """Ends the command, and drops its changes."""
@@ -156,6 +189,7 @@ class Draft:
         """Returns the object to its committed state."""
         for rows in self._opened.values():
             rows.close()
+        self._opened.clear()  # the traceback of a rejection may keep this draft
         restore_attributes(self.attributes, self._committed_attributes)
 
     def reject(self, error: Exception) -> Exception:
@@ -183,7 +217,7 @@ class Draft:
         return rows
 
     def _new_table(self, table: Table[Any, Any], field: str | None) -> TableDraft:
-        return TableDraft(table, table._data, field)
+        return TableDraft(table, table._data, field, self.calls)
 
     def held_by(self, table: Table[Any, Any]) -> TableDraft | None:
         return self.tables.get(id(table))
@@ -191,13 +225,19 @@ class Draft:
     def read(self, table: Table[Any, Any], key: bytes, data: bytes) -> Any:
         """Returns the object for a stored row."""
         rows = self.use(table)
-        declared = rows.declared
-        if self.calls and declared.has_mutable_rows:
-            for call in self.calls:
-                call.touch(rows, key)
-        if (item := rows.held.get(key)) is not None:
-            return item[0]
+        item = rows.held.get(key)
+        value = self._decode(rows, key, data) if item is None else item[0]
 
+        if self.calls and rows.declared.has_mutable_rows:
+            for call in self.calls:
+                if item is None:
+                    call.after_decode(value)
+                else:
+                    call.before_read(value)
+        return value
+
+    def _decode(self, rows: TableDraft, key: bytes, data: bytes) -> Any:
+        declared = rows.declared
         value = declared.decode(data)
         may_have_older_encoding = declared.has_mutable_rows or declared.row_defaults
         self._hold(rows, key, value, declared.encode_decoded(value, data) if may_have_older_encoding else data, data)
@@ -223,17 +263,16 @@ class Draft:
             self._put(rows, key, value, data, row if row is not None and data == unchanged else data)
             return
 
-        is_sample = (len(rows.assigned) + 1) % ASSIGNED_SAMPLE_INTERVAL == 0
-        size = self._memory.of_sample(declared, key, value) if is_sample else 0
         if row is None:
             rows.reserve(key)
         if item is not None:
             self._release(rows, key)
-        rows.held[key] = value, unchanged or UNENCODED, size, row or UNENCODED
+        rows.held[key] = value, unchanged or UNENCODED, 0, row or UNENCODED
         rows.assigned.append(key)
-        if size:
-            self.mutable_bytes += size
-            self._check_memory(rows)
+
+        self._unmeasured.append((rows, key))
+        if len(self._unmeasured) % _ASSIGNED_SAMPLE_INTERVAL == 0:
+            self._estimate_assigned_rows()
 
     def _put(self, rows: TableDraft, key: bytes, value: Any, encoded: bytes, row: bytes) -> None:
         """Assigns a value that has been encoded. The `row` to store may have further fields."""
@@ -272,7 +311,8 @@ class Draft:
     def before_lookup(self, table: Table[Any, Any]) -> None:
         self.use(table).open_indexes()
 
-    def before_size(self, table: Table[Any, Any]) -> None:
+    def before_bytes(self, table: Table[Any, Any]) -> None:
+        """Called before the encoded rows or their size are read."""
         if (rows := self.held_by(table)) is not None:
             rows.store_assigned_rows()
 
@@ -314,37 +354,15 @@ class Draft:
             for key in list(source.held):
                 if key not in target.held and target.get(key) == source.get(key):
                     for call in self.calls:
-                        call.touch(source, key)
-                        call.touch(target, key)
+                        call.before_store(source, key)
+                        call.before_store(target, key)
                     source.move_row(key, target)
 
     # ---- nested calls ------------------------------------------------------------------------------------------------
 
-    def nested(self, method: Method[Any, Any, Any], state: Any, bound: Callable[..., Any]) -> Callable[..., Any]:
+    def nested(self, method: Method[Any, Any, Any]) -> Any:
         """Returns what the running command gets for one of its object's commands or queries."""
-        if state is not self.state:
-            return bound
-        return functools.update_wrapper(functools.partial(self._call, method, bound), bound, ("__name__",), ())
-
-    def _call(self, method: Method[Any, Any, Any], bound: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        if RUNNING.changes is not self:  # another thread calls it, or the command has ended
-            return bound(*arguments, **named)
-
-        call = NestedCall(self, method, (*arguments, *named.values()))
-        self.calls.append(call)
-        try:
-            result = bound(*arguments, **named)
-        except BaseException:
-            self.calls.pop()
-            try:
-                call.after_exception()
-            except Exception as error:  # such as a `RecursionError` halfway through the undo
-                self.rejection = self.rejection or error
-            raise
-
-        self.calls.pop()
-        call.after_return()
-        return result
+        return nested_function(method).__get__(self.state)
 
     # ---- memory ------------------------------------------------------------------------------------------------------
 
@@ -359,6 +377,24 @@ class Draft:
             rows.held[key] = value, unchanged, size, row
             self.immutable_bytes += size
 
+    def _estimate_assigned_rows(self) -> None:
+        """An estimate rejects nothing. If it exceeds the limit, each row is measured."""
+        rows, key = self._unmeasured[-1]
+        self._estimated_bytes += _ASSIGNED_SAMPLE_INTERVAL * self._memory.of_object(
+            rows.declared, key, rows.held[key][0]
+        )
+        if self.mutable_bytes + self._estimated_bytes <= self._memory.limit:
+            return
+
+        for rows, key in self._unmeasured:
+            if (item := rows.held.get(key)) is not None and not item[2]:
+                size = self._memory.of_object(rows.declared, key, item[0])
+                rows.held[key] = item[0], item[1], size, item[3]
+                self.mutable_bytes += size
+                self._check_memory(rows)
+        self._unmeasured.clear()
+        self._estimated_bytes = 0
+
     def _release(self, rows: TableDraft, key: bytes) -> None:
         item = rows.held.pop(key, None)
         if item is None:
@@ -370,7 +406,12 @@ class Draft:
 
     def _store_rows(self, rows: TableDraft) -> None:
         for key in rows.held if rows.declared.has_mutable_rows else ():
-            rows.store_row(key)
+            try:
+                rows.store_row(key)
+            except TypeError as error:
+                row = rows.declared.where + rows.table.label(key)
+                text = f"{self.where} was undone, because it left an invalid row in {row}: {error}"
+                raise blame(self.where, TypeError(text)) from None
             if rows.memory > self._memory.limit:
                 self._check_memory(rows)
 

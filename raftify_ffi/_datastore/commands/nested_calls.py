@@ -2,18 +2,27 @@
 
 The outer command may refer to any object within a held row, so those are restored in place. Only the rows that the inner
 call touches are saved, and whatever its arguments reach.
+
+Saving one large row in each step of a loop would take quadratic time. So each method has a budget for that, which grows
+with each call. A call beyond it saves only the rows that it decodes. If such a call of a command raises, and the outer
+command goes on, that runs again without the budget.
 """
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from operator import is_not
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from ..._classes.definition.methods import Method, Query
+from ..._context.moment import RUNNING
 from ..._tables.changes import restore_attributes
 from ..._util.blame import blame
-from .object_contents import SavedContents, ids_within
+from .object_contents import SavedContents
 from .table_draft import TableDraft
+
+#: The items of records and containers that one method's calls may save in a command, and what each call adds to that.
+_BUDGET_ITEMS: Final = 50_000
+_ITEMS_PER_CALL: Final = 100
 
 
 class OpenDraft(Protocol):
@@ -29,10 +38,44 @@ class OpenDraft(Protocol):
     calls: list[NestedCall]
     mutable_bytes: int
     immutable_bytes: int
+    rejection: Exception | None
+    saved_items: dict[Any, int]
+    unsaved_failures: list[BaseException]
+    is_repeated: bool
 
     def is_in_state(self, rows: TableDraft) -> bool: ...
 
     def reject(self, error: Exception) -> Exception: ...
+
+
+@functools.lru_cache(maxsize=4096)
+def nested_function(method: Method[Any, Any, Any]) -> Callable[..., Any]:
+    """Returns the function that a running command gets for one of its object's commands or queries."""
+    function, kind = method.function, _NestedQuery if isinstance(method, Query) else _NestedCommand
+
+    @functools.wraps(function)
+    def call_within_command(state: Any, /, *arguments: Any, **named: Any) -> Any:
+        draft = RUNNING.changes
+        if draft is None or not draft.tracks_calls or draft.state is not state:  # as on another thread
+            return function(state, *arguments, **named)
+
+        call = kind(draft, method, (*arguments, *named.values()))
+        draft.calls.append(call)
+        try:
+            result = function(state, *arguments, **named)
+        except BaseException as error:
+            draft.calls.pop()
+            try:
+                call.after_exception(error)
+            except Exception as other:  # such as a `RecursionError` halfway through the undo
+                draft.rejection = draft.rejection or other
+            raise
+
+        draft.calls.pop()
+        call.after_return()
+        return result
+
+    return call_within_command
 
 
 class NestedCall:
@@ -41,58 +84,89 @@ class NestedCall:
         self._method = method
         self._attributes = draft.attributes.copy()
         self._lengths = len(draft.alarms), len(draft.postponed), len(draft.copies)
-        self._held_bytes = draft.mutable_bytes, draft.immutable_bytes
-        #: What `save_key` returned when the call first touched a key.
-        self._keys: dict[tuple[TableDraft, bytes], tuple[Any, ...]] = {}
-        #: They undo the changes of the tables, if they are called in reverse.
-        self._undo_steps: list[Callable[[], None]] = []
-
-        #: The enclosing calls record the same changes. An undo takes them back to these lengths.
-        self._outer_lengths = [(call, len(call._keys), len(call._undo_steps)) for call in draft.calls]
-
         self._objects = SavedContents()
-        self._objects.add(arguments)
+        #: This call's part of the method's budget.
+        self._spent = 0
 
-    @property
-    def _name(self) -> str:
-        return f"{type(self._draft.state).__name__}.{self._method.__name__}"
+        so_far = draft.saved_items[method] = draft.saved_items.get(method, 0) - _ITEMS_PER_CALL
+        self._is_complete = so_far < _BUDGET_ITEMS or self._ignores_budget()
+        self._save(arguments)
+        #: The first of the saved objects are those of the arguments, and the others are certainly within rows.
+        self._argument_count = len(self._objects)
+        if self._objects.has_opaque_value:  # such as an iterator or a function, which may lead to any row
+            self._save(item[0] for rows in draft.tables.values() for item in rows.held.values())
 
-    def after_return(self) -> None:
-        if isinstance(self._method, Query):
-            self._check_unchanged()
+    def _ignores_budget(self) -> bool:
+        return False
 
-    def after_exception(self) -> None:
-        if isinstance(self._method, Query):
-            self._check_unchanged()
-        else:
-            self._undo()
+    def _save(self, values: Iterable[Any]) -> None:
+        if self._is_complete:
+            items = self._objects.add(values)
+            self._spent += items
+            self._draft.saved_items[self._method] += items
 
-    # ---- recording ---------------------------------------------------------------------------------------------------
+    def after_decode(self, value: Any) -> None:
+        """Called for a mutable row that was not held. Saving it costs no more than decoding it."""
+        self._objects.add((value,))
 
-    def touch(self, rows: TableDraft, key: bytes) -> None:
-        if (rows, key) in self._keys:
-            return
-        _, item, *_ = saved = self._keys[rows, key] = rows.save_key(key)
-        self._undo_steps.append(functools.partial(rows.restore_key, key, saved))
-        if item is not None and rows.declared.has_mutable_rows:
-            self._objects.add([item[0]])
+    def before_read(self, value: Any) -> None:
+        """Called for a mutable row that is held."""
+        if not self._objects.has(value):
+            self._save((value,))
+
+    def before_store(self, rows: TableDraft, key: bytes) -> None:
+        """Called before a key gets another row or another held item, without a change that the command could see."""
 
     def before_write(self, rows: TableDraft, key: bytes) -> None:
-        self._check_may_write(rows)
-        self.touch(rows, key)
+        raise NotImplementedError
 
     def before_clear(self, rows: TableDraft) -> None:
-        self._check_may_write(rows)
+        raise NotImplementedError
+
+    def after_clear(self, rows: TableDraft, removed: TableDraft) -> None:
+        pass
+
+    def after_return(self) -> None:
+        pass
+
+    def after_exception(self, error: BaseException) -> None:
+        raise NotImplementedError
+
+
+class _NestedCommand(NestedCall):
+    def __init__(self, draft: OpenDraft, method: Method[Any, Any, Any], arguments: tuple[Any, ...]) -> None:
+        super().__init__(draft, method, arguments)
+        self._held_bytes = draft.mutable_bytes, draft.immutable_bytes
+        #: An ordered set of the keys that have an undo step.
+        self._keys: dict[tuple[TableDraft, bytes], None] = {}
+        self._undo_steps: list[Callable[[], None]] = []
+        #: The enclosing commands record the same changes. An undo takes them back to these lengths.
+        self._outer_lengths = [
+            (call, len(call._keys), len(call._undo_steps)) for call in draft.calls if isinstance(call, _NestedCommand)
+        ]
+
+    def _ignores_budget(self) -> bool:
+        return self._draft.is_repeated
+
+    def before_store(self, rows: TableDraft, key: bytes) -> None:
+        if (rows, key) not in self._keys:
+            self._undo_steps.append(functools.partial(rows.restore_key, key, rows.save_key(key)))
+            self._keys[rows, key] = None
+
+    before_write = before_store
+
+    def before_clear(self, rows: TableDraft) -> None:
         for key in rows.used_keys():
-            self.touch(rows, key)
+            self.before_store(rows, key)
 
     def after_clear(self, rows: TableDraft, removed: TableDraft) -> None:
         self._undo_steps.append(functools.partial(rows.bring_back, removed))
 
-    # ---- a command ---------------------------------------------------------------------------------------------------
-
-    def _undo(self) -> None:
+    def after_exception(self, error: BaseException) -> None:
         draft = self._draft
+        if not self._is_complete:
+            draft.unsaved_failures.append(error)
+
         self._objects.restore()
         for step in reversed(self._undo_steps):
             step()
@@ -106,13 +180,19 @@ class NestedCall:
         del draft.alarms[alarms:], draft.postponed[postponed:], draft.copies[copies:]
         draft.mutable_bytes, draft.immutable_bytes = self._held_bytes
 
-    # ---- a query -----------------------------------------------------------------------------------------------------
 
-    def _check_may_write(self, rows: TableDraft) -> None:
-        if isinstance(self._method, Query) and self._draft.is_in_state(rows):
+class _NestedQuery(NestedCall):
+    def before_write(self, rows: TableDraft, key: bytes) -> None:
+        self.before_clear(rows)
+
+    def before_clear(self, rows: TableDraft) -> None:
+        if self._draft.is_in_state(rows):
             raise self._write_error(rows.declared.where)
 
-    def _check_unchanged(self) -> None:
+    def after_exception(self, error: BaseException) -> None:
+        self.after_return()
+
+    def after_return(self) -> None:
         draft, before = self._draft, self._attributes
         if any(map(is_not, draft.attributes.values(), before.values())) or len(draft.attributes) < len(before):
             name = next(name for name, value in before.items() if draft.attributes.get(name, before) is not value)
@@ -120,40 +200,28 @@ class NestedCall:
         if (len(draft.alarms), len(draft.postponed)) != self._lengths[:2]:
             raise self._write_error("the alarms")
 
-        for (rows, key), (row, item, *_) in self._keys.items():
-            if item is None and draft.is_in_state(rows) and _has_changed(rows, key, row):
-                raise self._row_error(rows, key)
+        changed = self._objects.changed()
+        is_in_budget = draft.saved_items[self._method] < _BUDGET_ITEMS + self._spent
+        if changed and (is_in_budget or max(changed.values()) >= self._argument_count):
+            self._check_not_in_rows(changed.keys())
 
-        if changed := self._objects.changed_ids():
-            self._check_not_in_rows(changed)
-
-    def _check_not_in_rows(self, changed: set[int]) -> None:
+    def _check_not_in_rows(self, changed: Iterable[int]) -> None:
         """The query may change an argument that is no part of a row."""
-        for rows in filter(self._draft.is_in_state, self._draft.tables.values()):
+        draft = self._draft
+        for rows in filter(draft.is_in_state, draft.tables.values()):
             for key, (value, *_) in rows.held.items():
-                if not changed.isdisjoint(ids_within(value)):
-                    raise self._row_error(rows, key)
+                objects = SavedContents()
+                draft.saved_items[self._method] += objects.add((value,))
+                if objects.has_any(changed):
+                    raise self._error(
+                        f"changed {rows.declared.where}{rows.table.label(key)}. Within a command, a query gets the "
+                        "command's own rows; change a copy instead, as from copy.deepcopy(row)"
+                    )
 
     def _write_error(self, what: str) -> Exception:
         return self._error(f"changed {what}; only a command can write, so mark it with @command")
 
-    def _row_error(self, rows: TableDraft, key: bytes) -> Exception:
-        return self._error(
-            f"changed {rows.declared.where}{rows.table.label(key)}. Within a command, a query gets the command's own "
-            "rows; change a copy instead, as from copy.deepcopy(row)"
-        )
-
     def _error(self, problem: str) -> Exception:
-        text = f"{self._draft.where} was undone, because the query {self._name} {problem}"
-        return self._draft.reject(blame(self._name, TypeError(text)))
-
-
-def _has_changed(rows: TableDraft, key: bytes, stored: bytes | None) -> bool:
-    """For a row that the query has read first. A lookup in an index may have stored it since."""
-    item = rows.held.get(key)
-    if item is None or not rows.declared.has_mutable_rows:
-        return False
-    try:
-        return rows.encode(item[0], item[1]) != item[1] or item[3] != stored
-    except TypeError:
-        return True
+        name = f"{type(self._draft.state).__name__}.{self._method.__name__}"
+        text = f"{self._draft.where} was undone, because the query {name} {problem}"
+        return self._draft.reject(blame(name, TypeError(text)))

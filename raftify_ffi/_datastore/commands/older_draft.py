@@ -2,7 +2,7 @@
 
 import dataclasses
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, cast
 
 from ..._tables.byte_table import ByteTable
@@ -36,8 +36,10 @@ class _RowName(NamedTuple):
 class _OlderTable(TableDraft):
     __slots__ = ("_unknown", "is_concerned", "origins")
 
-    def __init__(self, table: Table[Any, Any], field: str | None, unknown: Callable[[], UnknownFields]) -> None:
-        super().__init__(table, table._data, field)
+    def __init__(
+        self, table: Table[Any, Any], field: str | None, calls: Sequence[Any], unknown: Callable[[], UnknownFields]
+    ) -> None:
+        super().__init__(table, table._data, field, calls)
         self._unknown = unknown
         #: Whether its rows can contain a class with unknown fields.
         self.is_concerned = isinstance(table.declared, RowType) and unknown().concerns(table.declared)
@@ -54,6 +56,8 @@ class _OlderTable(TableDraft):
 
         origin, data = self.origins[key], self.encode(value, unchanged)
         if data != unchanged or not unknown.has_same_objects(origin, self.declared, value):
+            for call in self.calls:
+                call.before_store(self, key)
             row = unknown.before_write(origin, self.declared, data, value)
             self.put(key, row)
             self.held[key] = value, data, size, row
@@ -61,10 +65,10 @@ class _OlderTable(TableDraft):
     def used_keys(self) -> list[bytes]:
         return [*self.held, *self.origins]
 
-    def move_row(self, key: bytes, copy: TableDraft) -> None:
-        super().move_row(key, copy)
+    def move_row(self, key: bytes, target: TableDraft) -> None:
+        super().move_row(key, target)
         if key in self.origins:
-            cast("_OlderTable", copy).origins.setdefault(key, self.origins[key])
+            cast("_OlderTable", target).origins.setdefault(key, self.origins[key])
 
     def save_key(self, key: bytes) -> tuple[Any, ...]:
         origin = self.origins.get(key)
@@ -112,16 +116,16 @@ class OlderDraft(Draft):
     # ---- tables ------------------------------------------------------------------------------------------------------
 
     def _new_table(self, table: Table[Any, Any], field: str | None) -> _OlderTable:
-        return _OlderTable(table, field, lambda: self._unknown)
+        return _OlderTable(table, field, self.calls, lambda: self._unknown)
 
-    def read(self, table: Table[Any, Any], key: bytes, data: bytes) -> Any:
-        rows = cast("_OlderTable", self.use(table))
-        if not rows.is_concerned or key in rows.held:
-            return super().read(table, key, data)
+    def _decode(self, rows: TableDraft, key: bytes, data: bytes) -> Any:
+        assert isinstance(rows, _OlderTable)
+        value = super()._decode(rows, key, data)
+        if not rows.is_concerned:
+            return value
 
-        value = super().read(table, key, data)
         if key in rows.held:
-            rows.origins[key] = self._unknown.after_read(_RowName(table, key), rows.declared, data, value)
+            rows.origins[key] = self._unknown.after_read(_RowName(rows.table, key), rows.declared, data, value)
         else:  # the command has read too many immutable rows
             self._unknown.after_untracked_read(rows.declared, data)
         return value

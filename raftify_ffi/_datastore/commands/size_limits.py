@@ -14,8 +14,6 @@ _HELD_ROW_BYTES: Final = 300
 _SAMPLE_INTERVAL_BYTES: Final = 4096
 #: The memory for each stored byte, until a row of its table has been measured.
 _ASSUMED_EXPANSION: Final = 8.0
-#: An assigned row is not encoded until its command ends. One in this many is, and stands for the others.
-ASSIGNED_SAMPLE_INTERVAL: Final = 16
 
 _PAGING_ADVICE: Final = (
     "page through the table with several calls, each of which handles a limited number of rows and returns the last key, "
@@ -63,13 +61,13 @@ class RowMemory:
         expansion = 0 if is_repeated else self._expansions.get(declared, _ASSUMED_EXPANSION)
         return _HELD_ROW_BYTES + int(size * (2 + expansion))
 
-    def of_sample(self, declared: TableType, key: bytes, value: Any) -> int:
-        """Returns the memory of an assigned row, and of those that it stands for."""
+    def of_object(self, declared: TableType, key: bytes, value: Any) -> int:
+        """For a row that is not encoded yet."""
         try:
             data = declared.encode(value)
         except TypeError:  # the command may yet correct it
-            return ASSIGNED_SAMPLE_INTERVAL * _HELD_ROW_BYTES
-        return ASSIGNED_SAMPLE_INTERVAL * self.of_row(declared, key, value, data)
+            return _HELD_ROW_BYTES
+        return self.of_row(declared, key, value, data)
 
 
 @functools.lru_cache(maxsize=256)

@@ -1,6 +1,7 @@
 """`TableDraft`: one table's rows in a draft, and the objects that the running command holds of them."""
 
-from collections.abc import Iterator
+import copy
+from collections.abc import Iterator, Sequence
 from operator import eq
 from threading import get_ident
 from typing import Any, Final, cast
@@ -26,11 +27,12 @@ class TableDraft(DraftRows):
     """While the draft is open, this takes the place of the table's own rows. Its observer is a draft of their indexes."""
 
     __slots__ = (
-        "_accepted_size", "assigned", "cleared", "committed", "declared", "field", "held", "memory", "previous", "table",
+        "_accepted_size", "assigned",
+"calls", "cleared", "committed", "declared", "field", "held", "memory", "previous", "table",
         "written",
     )  # fmt: skip
 
-    def __init__(self, table: Table[Any, Any], committed: ByteTable, field: str | None = None) -> None:
+    def __init__(self, table: Table[Any, Any], committed: ByteTable, field: str | None, calls: Sequence[Any]) -> None:
         super().__init__(committed)
         self.table, self.committed = table, committed
         #: None in a repair of a table that this release does not declare.
@@ -51,6 +53,8 @@ class TableDraft(DraftRows):
         self.written: dict[bytes, bytes | None] = {}
         #: What the first `clear` has removed, with these two dicts of that moment.
         self.cleared: TableDraft | None = None
+        #: The nested calls that are running.
+        self.calls = calls
         #: The bytes that the written rows need.
         self.memory = 0
 
@@ -113,7 +117,7 @@ class TableDraft(DraftRows):
 
     def replace_rows(self, rows: ByteTable) -> TableDraft:
         """Returns the removed rows, for `bring_back`."""
-        removed = TableDraft(self.table, rows)
+        removed = TableDraft(self.table, rows, None, ())
         self.swap(removed)
         if self.cleared is None:
             self.cleared = removed
@@ -124,7 +128,11 @@ class TableDraft(DraftRows):
         if self.cleared is removed:
             self.cleared = None
 
-    def swap(self, other: DraftRows) -> None:
+    def swap(self, other: DraftRows | ByteTable) -> None:
+        if isinstance(other, ByteTable):  # an atomic object clears a table that this command has used too
+            other.swap(self.replace_rows(copy.copy(other)).merged())
+            return
+
         assert isinstance(other, TableDraft)
         if self.observer is not None:
             other.open_indexes()
@@ -148,6 +156,8 @@ class TableDraft(DraftRows):
         """Writes a held row if it has changed. Raises `TypeError` if it is invalid."""
         value, unchanged, size, row = self.held[key]
         if (data := self.encode(value, unchanged)) != unchanged:
+            for call in self.calls:
+                call.before_store(self, key)
             if data != row:
                 self._replace(key, row, data)
             self.held[key] = value, data, size, data
@@ -161,9 +171,9 @@ class TableDraft(DraftRows):
     def used_keys(self) -> list[bytes]:
         return list(self.held)
 
-    def move_row(self, key: bytes, copy: TableDraft) -> None:
+    def move_row(self, key: bytes, target: TableDraft) -> None:
         """Makes a copy of the table hold this one's object."""
-        copy.held[key] = self.held.pop(key)
+        target.held[key] = self.held.pop(key)
 
     def save_key(self, key: bytes) -> tuple[Any, ...]:
         """Returns what `restore_key` takes. It starts with the row and the held item."""
@@ -192,8 +202,7 @@ class TableDraft(DraftRows):
         return rows.previous[key] if key in rows.previous else rows.get(key)
 
     def change(self) -> TableChange | None:
-        """Returns what the command has done to a table of the state."""
-        assert self.field is not None
+        """Returns what the command has done to the table."""
         rows = self.written
         if self.cleared is not None:
             rows = dict(self.scan())
@@ -202,7 +211,9 @@ class TableDraft(DraftRows):
 
         if UNENCODED in rows.values():  # the command has caught an exception, such as `RecursionError`
             raise RuntimeError(f"an assignment to {self.declared.where} was interrupted, so the command was undone")
-        return TableChange(self.field, self.cleared is not None, rows) if rows or self.cleared is not None else None
+        return (
+            TableChange(self.field or "", self.cleared is not None, rows) if rows or self.cleared is not None else None
+        )
 
     def growth(self) -> float:
         return self._size_with_indexes() - self._accepted_size
@@ -217,7 +228,8 @@ class TableDraft(DraftRows):
         """Keeps the rows as they are."""
         if self.previous or self.cleared is not None:
             self._accepted_size = self._size_with_indexes()
-            self.previous, self.written, self.cleared, self.memory = {}, {}, None, 0
+            self.previous, self.written, self.cleared = {}, {}, None
+        self.memory = 0
         self.held.clear()
         self.assigned.clear()
 

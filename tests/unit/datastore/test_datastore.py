@@ -389,7 +389,9 @@ def test_a_row_is_checked_once_when_its_command_ends(monkeypatch):
             return [name for name in self.users if name in self.users and len(self.users) == self.users.count("a")]
 
     pair = Pair(Careful)
-    with pytest.raises(ApplyError, match=r"Careful\.add was undone, because it left an invalid row"):
+    with pytest.raises(
+        ApplyError, match=r"Careful\.add was undone, because it left an invalid row in Careful.users\['ann'\]"
+    ):
         pair.call(Careful.add, False)
 
     encode = RowType.encode
@@ -510,6 +512,21 @@ def test_assigned_rows_are_limited_before_they_are_encoded(monkeypatch):
     pair.leader.work = WorkShare(pair.leader.work.plan)
     with pytest.raises(Refused, match="leader's memory; page through"):
         pair.call(Endless.fill_forever)
+
+
+def test_one_large_assigned_row_does_not_count_for_its_neighbours(monkeypatch):
+    class Uneven(Desk):
+        @command
+        def add(self, large_key: int) -> None:
+            for key in range(20):
+                self.users[str(key)] = User(uuid4(), PARIS, ["x" * 100_000 * (key == large_key)])
+
+    pair = Pair(Uneven)
+    monkeypatch.setattr(MemoryPlan, "work", 2 << 20)
+    pair.leader.work = WorkShare(pair.leader.work.plan)
+    for large_key in range(20):
+        pair.call(Uneven.add, large_key)
+    assert len(pair.state.users) == 20
 
 
 class Counters(Datastore):

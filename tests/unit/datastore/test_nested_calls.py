@@ -5,13 +5,14 @@ import functools
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta, timezone
+from operator import itemgetter
 from typing import Annotated, Any
 
 import pydantic
 import pytest
 
-from raftify_ffi import ApplyError, Datastore, Index, Refused, Table, Timed, command, query
-from raftify_ffi._datastore.commands import object_contents
+from raftify_ffi import ApplyError, Datastore, Index, Refused, Replicated, Table, Timed, command, query
+from raftify_ffi._datastore.commands import nested_calls, object_contents
 from raftify_ffi._datastore.commands.object_contents import SavedContents
 from support.replicated.datastores import Pair
 
@@ -56,6 +57,16 @@ class Desk(Datastore, Timed):
     @query
     def look(self, body: Any, argument: Any = None) -> Any:
         return body(self if argument is None else argument)
+
+    @command
+    def each(self, users: Any) -> None:
+        for user in users:
+            user.secret = ""
+        raise Refused("no")
+
+    @query
+    def name_of(self, user: User) -> str:
+        return user.name
 
     def on_alarm(self, name: str) -> None:
         pass
@@ -159,15 +170,104 @@ def test_a_loop_of_calls_visits_only_the_rows_that_each_touches(desk, monkeypatc
     def outer(state):
         state.users.update({key: User("user") for key in range(200)})
         for user in state.users.values():
-            state.look(lambda user: user.name, user)
+            state.name_of(user)
             with suppress(Refused):
-                state.change(failing(lambda user: user.tags.append("tag")), user)
+                state.each([user])
 
     visits, contents = [], object_contents._Record.contents
     monkeypatch.setattr(object_contents._Record, "contents", lambda *one: visits.append(0) or contents(*one))
     desk.run(outer)
     assert len(visits) == 200 * 4
-    assert not any(user.tags for user in desk.state.users.values())
+    assert all(user.secret for user in desk.state.users.values())
+
+
+def test_a_row_that_an_exception_carries_stays_live(desk):
+    def inner(state):
+        state.users[1].name = "eve"
+        raise LookupError(state.users[1])
+
+    def outer(state):
+        try:
+            state.change(inner)
+        except LookupError as error:
+            error.args[0].secret = "new"
+
+    desk.run(outer)
+    assert desk.state.users[1] == User("ann", "new", tags=["b", "a"])
+
+
+@pytest.mark.parametrize("wrap", [dict.values, lambda users: (user for user in users.values())])
+def test_rows_that_are_passed_as_a_view_or_an_iterator_count_as_touched(desk, wrap):
+    def outer(state):
+        with suppress(Refused):
+            state.each(wrap(dict(state.users)))
+
+    desk.run(outer)
+    assert desk.state.users[1].secret == "hash"
+
+
+@pytest.mark.parametrize("method", ["change", "look"])
+def test_a_loop_of_calls_on_one_growing_row_takes_linear_time(desk, monkeypatch, method):
+    def outer(state):
+        for _ in range(1000):
+            getattr(state, method)(itemgetter(1), state.users).tags.append("tag")
+
+    items, add = [], SavedContents.add
+    monkeypatch.setattr(nested_calls, "_BUDGET_ITEMS", 1000)
+    monkeypatch.setattr(SavedContents, "add", lambda *arguments: items.append(add(*arguments)) or items[-1])
+    desk.run(outer)
+    assert len(desk.state.users[1].tags) == 1002
+    assert sum(items) < 1000 * 110
+
+
+@pytest.mark.parametrize("is_caught", [True, False])
+def test_a_command_runs_again_only_if_it_catches_the_error_of_a_call_beyond_the_budget(desk, monkeypatch, is_caught):
+    def outer(state):
+        bodies.append(outer)
+        runs.append(None)
+        state.count += 1
+        state.users[1].tags.append("outer")
+        with suppress(Refused if is_caught else ()):
+            state.change(failing(lambda state: state.users[1].tags.clear()))
+
+    runs = []
+    monkeypatch.setattr(nested_calls, "_BUDGET_ITEMS", -1000)
+    with suppress(Refused):
+        desk.run(outer)
+    assert (len(runs), desk.state.count) == ((2, 1) if is_caught else (1, 0))
+    assert desk.state.users[1].tags == ["b", "a", *["outer"] * is_caught]
+
+
+def test_a_method_looks_the_same_within_a_command(desk):
+    def outer(state):
+        return [state.look.__qualname__, state.look.__self__ is state, state.change == state.change]
+
+    assert desk.run(outer) == ["Desk.look", True, True]
+
+
+class Stock(Replicated, atomic=True):
+    items: Table[int, int]
+
+    def __init__(self):
+        self.items = {1: 1}
+
+    @command
+    def restock(self) -> None:
+        self.items.clear()
+        self.items[2] = 2
+
+
+def test_a_command_keeps_the_changes_of_other_objects(desk):
+    def outer(state):
+        assert (stock.items[1], other.users[1].name) == (1, "ann")
+        stock.restock()
+        bodies.append(lambda other: other.users.update({2: User("bob")}))
+        other.outer()
+        other.users[3] = User("cy")
+
+    stock, other = Stock(), Desk()
+    desk.run(outer)
+    assert (dict(stock.items), list(other.users.by("name").scan_keys())) == ({2: 2}, [1, 2, 3])
 
 
 # ---- queries ---------------------------------------------------------------------------------------------------------

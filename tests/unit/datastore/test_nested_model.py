@@ -15,7 +15,7 @@ import pytest
 
 from raftify_ffi import Datastore, Index, Refused, Table, Timed, Unique, command, query
 from raftify_ffi._classes.definition.replicated import signature_of
-from raftify_ffi._datastore.commands import batch, draft_rows
+from raftify_ffi._datastore.commands import batch, draft_rows, nested_calls
 from raftify_ffi._model.prepare import FULL
 from support.replicated.datastores import Pair
 
@@ -140,7 +140,7 @@ class OnDatastore(Steps):
 
     def call(self, steps, numbers):
         try:
-            self.shop.inner(steps, self.passed(numbers), self.seen.append)
+            self.shop.inner(steps, self.passed(numbers))
         except Failure:
             return "failed"
 
@@ -193,6 +193,10 @@ class Model:
         return after, seen
 
 
+#: What the running command has seen. An undo would restore this list if it were an argument.
+observations = []
+
+
 class Shop(Datastore, Timed):
     orders: Annotated[Table[int, Order], Index("rank"), Unique("code")]
     archive: Annotated[Table[int, Order], Index("rank"), Unique("code")]
@@ -201,19 +205,13 @@ class Shop(Datastore, Timed):
 
     @command
     def outer(self, steps: list[list[Any]]) -> list[Any]:
-        seen = []
-        OnDatastore(self, [], seen).run(steps)
-        return seen
+        observations.clear()
+        OnDatastore(self, [], observations).run(steps)
+        return observations
 
     @command
-    def inner(self, steps: Any, refs: Any, report: Any) -> None:
-        """It reports through a function, because an undo would restore a list."""
-        seen = []
-        try:
-            OnDatastore(self, refs, seen).run(steps)
-        finally:
-            for one in seen:
-                report(one)
+    def inner(self, steps: Any, refs: Any) -> None:
+        OnDatastore(self, refs, observations).run(steps)
 
     @query
     def look(self, steps: list[list[Any]]) -> list[Any]:
@@ -289,6 +287,8 @@ def rng(monkeypatch, seed):
     monkeypatch.setattr(batch, "MAX_BATCH_SECONDS", 1000)
     monkeypatch.setattr(draft_rows, "_MAX_CHANGES", rng.choice([4, 1000]))
     monkeypatch.setattr(draft_rows, "_MIN_MERGED_CHANGES", rng.choice([1, 1000]))
+    monkeypatch.setattr(nested_calls, "_BUDGET_ITEMS", [50_000, 0][seed % 2])
+    monkeypatch.setattr(nested_calls, "_ITEMS_PER_CALL", 5)
     return rng
 
 
