@@ -21,7 +21,7 @@ from .object_contents import SavedContents
 from .table_draft import TableDraft
 
 #: The items of records and containers that one method's calls may save in a command, and what each call adds to that.
-_BUDGET_ITEMS: Final = 50_000
+_BUDGET_ITEMS: Final = 20_000
 _ITEMS_PER_CALL: Final = 100
 
 
