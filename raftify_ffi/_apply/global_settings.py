@@ -38,12 +38,13 @@ class GlobalSettings(Struct, frozen=True, eq=False):
     def current(cls) -> GlobalSettings:
         return cls(tuple(warnings.filters), sys.getrecursionlimit(), sys.get_int_max_str_digits())
 
-    def is_same_as(self, other: GlobalSettings) -> bool:
+    def are_current(self) -> bool:
+        filters = warnings.filters
         return (
-            self.recursion_limit == other.recursion_limit
-            and self.max_int_digits == other.max_int_digits
-            and len(self.warning_filters) == len(other.warning_filters)
-            and all(map(operator.is_, self.warning_filters, other.warning_filters))
+            self.recursion_limit == sys.getrecursionlimit()
+            and self.max_int_digits == sys.get_int_max_str_digits()
+            and len(self.warning_filters) == len(filters)
+            and all(map(operator.is_, self.warning_filters, filters))
         )
 
     def with_change(self, old: GlobalSettings, new: GlobalSettings) -> GlobalSettings:
@@ -135,8 +136,11 @@ class _Process:
     def observe(self) -> GlobalSettings:
         """Returns the settings, and passes the changes of commands to all trackers. Needs the lock."""
         old = self._last_seen
+        if old.are_current():
+            return old
+
         new = self._last_seen = GlobalSettings.current()
-        if not new.is_same_as(old) and any(tracker.is_applying for tracker in self.trackers):
+        if any(tracker.is_applying for tracker in self.trackers):
             for tracker in self.trackers:
                 tracker.expected = tracker.expected.with_change(old, new)
         return new
