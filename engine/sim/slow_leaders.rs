@@ -28,7 +28,7 @@ fn slow_disk(node: u64) -> Act {
     Act::SlowDisk { node, by: 200 * MILLI, long: NEVER }
 }
 
-fn profile(nodes: u64) -> Profile {
+pub fn profile(nodes: u64) -> Profile {
     let mut profile = Profile { tick: 100 * MILLI, resets: 1.0, ..Profile::quiet(nodes) };
     profile.config.tick_interval = Duration::from_millis(100);
     profile.config.heartbeat_tick = 1;
@@ -36,7 +36,7 @@ fn profile(nodes: u64) -> Profile {
 }
 
 /// Returns a cluster that node 1 leads, and whose members have measured their delays.
-fn started(seed: u64, profile: Profile) -> World {
+pub fn started(seed: u64, profile: Profile) -> World {
     let mut world = cluster(seed, profile);
     world.run_for(8 * SECOND + seed * 37 * MILLI);
     world.led_terms.clear();
@@ -407,5 +407,44 @@ fn s42_a_job_excuses_neither_a_slow_disk_nor_a_hung_application() {
         faults.iter().for_each(|fault| world.perform(fault.clone()));
         write_for(&mut world, 8 * SECOND);
         assert_eq!(reasons(&world).len(), 1, "{faults:?}");
+    }
+}
+
+/// Restarts these nodes from their snapshots. Each takes the given time to restore its own.
+fn restart_slowly(world: &mut World, nodes: &[(u64, u64)]) {
+    for &(node, _) in nodes {
+        ask(world, node, Request::Snapshot).unwrap();
+    }
+    nodes.iter().for_each(|&(node, _)| world.crash(node, false, NEVER));
+    for &(node, by) in nodes {
+        world.perform(Act::SlowMachine { node, by, long: SECOND });
+        world.start(node);
+        world.change_setting(node, "machine_paused", "true");
+    }
+}
+
+#[test]
+fn s42_a_node_that_is_restoring_its_state_does_not_stay_leader() {
+    let mut world = started(1, profile(3));
+    restart_slowly(&mut world, &[(3, MINUTE)]);
+    world.run_for(2 * SECOND);
+    ask(&mut world, 1, Request::TransferLeader(Some(3))).unwrap();
+
+    world.run_for(SECOND);
+    assert_eq!(reasons(&world), [Reason::InheritedBacklog]);
+    world.done(2, 1);
+}
+
+#[test]
+fn s42_the_first_of_all_restoring_nodes_to_finish_serves() {
+    for first in 1..=3 {
+        let mut world = started(1, profile(3));
+        restart_slowly(&mut world, &[1, 2, 3].map(|node| (node, if node == first { 10 * SECOND } else { MINUTE })));
+        world.run_for(9 * SECOND);
+        assert_eq!((reasons(&world), world.led_terms.len()), (vec![], 1));
+
+        world.run_for(3 * SECOND);
+        assert_eq!(world.leader(), Some(first));
+        world.done(first, 1);
     }
 }

@@ -381,9 +381,9 @@ impl Ranking {
             return Some(Reason::StuckCommand);
         }
 
-        // A new leader serves nothing until it has applied the entries of earlier terms.
+        // A new leader serves nothing until it has applied the entries of earlier terms, whatever keeps it from that.
         let has_begun_to_serve = consensus.term_at(own.applied_index) == Some(consensus.term());
-        let is_behind = self.is_behind(own.applied_index) && !local.config.machine_paused;
+        let is_behind = self.is_behind(own.applied_index);
         (is_behind && !has_begun_to_serve && voter.is_healthy()).then_some(Reason::InheritedBacklog)
     }
 
