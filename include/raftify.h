@@ -592,6 +592,11 @@
 #define RAFTIFY_VERDICT_REJECT_IMMEDIATELY 8
 
 /**
+ * The number of bytes in the memory that raftify_call_marker_get returns.
+ */
+#define RAFTIFY_CALL_MARKER_SIZE 128
+
+/**
  * A client of a cluster. It finds the leader, follows leader changes, and retries requests that are
  * known not to have taken effect.
  *
@@ -1200,7 +1205,6 @@ struct raftify_config *raftify_config_new(void);
  *   prepare                       never      when the leader's state machine judges commands: see below
  *   prepare_command_size          0          size of commands that are always judged: see below
  *   prepare_room                  -          bytes left below the state machine's own limit: see below
- *   prepare_taken                 0          the number of batches that have begun to run: see below
  *   snapshot_overhead             0          bytes of a snapshot beyond the reported size of the state
  *   store_disk_room               -          disk space that the state machine has: see below
  *   state_quota                   0          size of state that this member can hold; 0: no limit
@@ -1313,10 +1317,6 @@ struct raftify_config *raftify_config_new(void);
  * The second selects all commands whenever the unapplied ones might add that many bytes to the state. Update
  * it with raftify_node_set before you answer an APPLY that has reduced it. Other commands may be delivered
  * along with the selected ones.
- *
- * "prepare_taken": raise it with raftify_node_set before you run the commands of a RAFTIFY_EVENT_PREPARE, if they may
- * block the application. The leader then does not count as hung until the batch's latest deadline, for at most 30 s more
- * than hung_program.
  *
  * "store_disk_room": "GROWTH FREEING REASON", or empty. Set it with raftify_node_set while the state machine has
  * less disk space than its node sees. The numbers are the bytes that commands may still take if they add data,
@@ -2352,6 +2352,31 @@ raftify_status raftify_prepare_done_in_transaction(struct raftify_node *node,
  * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.2.0.
  */
 raftify_status raftify_prepare_wake(struct raftify_node *node, struct raftify_error **error);
+
+/**
+ * Returns the node's call marker, for a state machine that runs the application's code in a PREPARE. Before each
+ * command, write { uint64 request; uint32 position; uint8 name[116] } to it, little-endian, without padding.
+ * `request` is the record's token, `position` counts its commands from 0, and `name` is UTF-8, not empty, and padded
+ * with zeros. The writes need no lock, and the call ends with the next one or with the answer to the PREPARE.
+ *
+ * The leader then does not count as hung until shortly before that command's deadline, for at most 30 s more than
+ * hung_program. A call that lasts a third of hung_program is named in the log and in the status. If the leader
+ * gives up leadership during such a call, that command and its retries fail with RAFTIFY_ERR_TIMEOUT, as not
+ * committed, and the rest of the batch goes to the next leader.
+ *
+ * out: receives RAFTIFY_CALL_MARKER_SIZE writable bytes; owned, free with raftify_call_marker_free. They stay valid
+ *   after the node is freed.
+ * error: optional; receives an error object on failure.
+ * Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.10.0.
+ */
+raftify_status raftify_call_marker_get(struct raftify_node *node, uint8_t **out, struct raftify_error **error);
+
+/**
+ * Frees a result of raftify_call_marker_get, once; NULL is ignored.
+ *
+ * Threads: any. Blocks: no. Errors: none. Since: 0.10.0.
+ */
+void raftify_call_marker_free(uint8_t *marker);
 
 /**
  * Reports the size of the state, for the state quota and the status. Call it once after the start, and

@@ -148,7 +148,6 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 ///   prepare                       never      when the leader's state machine judges commands: see below
 ///   prepare_command_size          0          size of commands that are always judged: see below
 ///   prepare_room                  -          bytes left below the state machine's own limit: see below
-///   prepare_taken                 0          the number of batches that have begun to run: see below
 ///   snapshot_overhead             0          bytes of a snapshot beyond the reported size of the state
 ///   store_disk_room               -          disk space that the state machine has: see below
 ///   state_quota                   0          size of state that this member can hold; 0: no limit
@@ -261,10 +260,6 @@ pub extern "C" fn raftify_config_new() -> *mut ConfigHandle {
 /// The second selects all commands whenever the unapplied ones might add that many bytes to the state. Update
 /// it with raftify_node_set before you answer an APPLY that has reduced it. Other commands may be delivered
 /// along with the selected ones.
-///
-/// "prepare_taken": raise it with raftify_node_set before you run the commands of a RAFTIFY_EVENT_PREPARE, if they may
-/// block the application. The leader then does not count as hung until the batch's latest deadline, for at most 30 s more
-/// than hung_program.
 ///
 /// "store_disk_room": "GROWTH FREEING REASON", or empty. Set it with raftify_node_set while the state machine has
 /// less disk space than its node sees. The numbers are the bytes that commands may still take if they add data,

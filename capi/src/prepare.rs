@@ -1,13 +1,16 @@
 //! The prepare step and the state quota for a state machine in pull form: the answers to PREPARE, and the state size.
 
+use std::sync::Arc;
+
 use raftify_engine::Result;
 use raftify_engine::machine::MachineAnswer;
+use raftify_engine::node::{CALL_MARKER_BYTES, CallMarker};
 use raftify_engine::prepare::PrepareVerdict;
 
 use crate::error::{ErrorObject, raftify_status};
 use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
-use crate::pointer::{call, invalid, slice};
+use crate::pointer::{call, invalid, place, slice};
 
 /// Log the command unchanged.
 pub const RAFTIFY_VERDICT_LOG: u32 = 0;
@@ -38,6 +41,10 @@ pub const RAFTIFY_VERDICT_FRAGMENT: u32 = 6;
 pub const RAFTIFY_VERDICT_REPLY_IMMEDIATELY: u32 = 7;
 /// Like RAFTIFY_VERDICT_REJECT, with the same difference and condition.
 pub const RAFTIFY_VERDICT_REJECT_IMMEDIATELY: u32 = 8;
+
+/// The number of bytes in the memory that raftify_call_marker_get returns.
+pub const RAFTIFY_CALL_MARKER_SIZE: u32 = 128;
+const _: () = assert!(RAFTIFY_CALL_MARKER_SIZE as usize == CALL_MARKER_BYTES);
 
 fn unpack(mut rest: &[u8]) -> Result<Vec<PrepareVerdict>> {
     let truncated = || invalid("verdicts must not end within a verdict; check each length");
@@ -121,6 +128,48 @@ pub unsafe extern "C" fn raftify_prepare_done_in_transaction(
 pub unsafe extern "C" fn raftify_prepare_wake(node: *mut NodeHandle, error: *mut *mut ErrorObject) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe { call(node, error, |node| node.node().answer(MachineAnswer::Wake)) }
+}
+
+/// Returns the node's call marker, for a state machine that runs the application's code in a PREPARE. Before each
+/// command, write { uint64 request; uint32 position; uint8 name[116] } to it, little-endian, without padding.
+/// `request` is the record's token, `position` counts its commands from 0, and `name` is UTF-8, not empty, and padded
+/// with zeros. The writes need no lock, and the call ends with the next one or with the answer to the PREPARE.
+///
+/// The leader then does not count as hung until shortly before that command's deadline, for at most 30 s more than
+/// hung_program. A call that lasts a third of hung_program is named in the log and in the status. If the leader
+/// gives up leadership during such a call, that command and its retries fail with RAFTIFY_ERR_TIMEOUT, as not
+/// committed, and the rest of the batch goes to the next leader.
+///
+/// out: receives RAFTIFY_CALL_MARKER_SIZE writable bytes; owned, free with raftify_call_marker_free. They stay valid
+///   after the node is freed.
+/// error: optional; receives an error object on failure.
+/// Threads: any. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED. Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_call_marker_get(
+    node: *mut NodeHandle,
+    out: *mut *mut u8,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands. The marker consists of atomic bytes, so it
+    // may be written through a shared pointer.
+    unsafe {
+        call(node, error, |node| {
+            let out = place(out, "out")?;
+            *out = Arc::into_raw(node.node().call_marker()).cast_mut().cast();
+            Ok(())
+        })
+    }
+}
+
+/// Frees a result of raftify_call_marker_get, once; NULL is ignored.
+///
+/// Threads: any. Blocks: no. Errors: none. Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_call_marker_free(marker: *mut u8) {
+    if !marker.is_null() {
+        // SAFETY: it came from Arc::into_raw in raftify_call_marker_get, and the caller gives it back once.
+        drop(unsafe { Arc::from_raw(marker.cast_const().cast::<CallMarker>()) });
+    }
 }
 
 /// Reports the size of the state, for the state quota and the status. Call it once after the start, and

@@ -37,6 +37,7 @@ mod short_disks;
 mod sim;
 mod slow_leaders;
 mod stories;
+mod stuck_calls;
 mod switches;
 mod transactions;
 mod transfers;

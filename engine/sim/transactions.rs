@@ -47,7 +47,7 @@ fn propose_both(world: &mut World, id: u64) -> [u64; 2] {
     proposed.map(|(token, _)| token)
 }
 
-fn assert_logged(world: &mut World, token: u64) {
+pub fn assert_logged(world: &mut World, token: u64) {
     let outcome = world.outcome(token);
     assert!(outcome.as_ref().map_or_else(|error| error.committed == Committed::Yes, |_| true), "{outcome:?}");
 }

@@ -144,7 +144,7 @@ class Applier:
 
         if store.quota is not None and store.quota.judged_command_size:
             self._replies.send_prepare_command_size(store.quota.judged_command_size)
-        self._preparer = Preparer(store, self._replies.wake_waiting, log)
+        self._preparer = Preparer(node, store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log, set_notice)
         #: Keeps a long activation from counting as a stuck command (S42, choice of leader).

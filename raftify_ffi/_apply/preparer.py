@@ -3,9 +3,11 @@
 import inspect
 import struct
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Final
 
 from .._errors import QuotaExceeded, Refused
+from .._ffi.call_marker import CallMarker
 from .._ffi.constants import (
     PREPARE_DISK,
     PREPARE_DRAINING,
@@ -22,6 +24,7 @@ from .._ffi.constants import (
     VERDICT_WAIT,
 )
 from .._ffi.logs import NodeLog
+from .._ffi.node import NativeNode
 from .._model.prepare import FULL, WAIT, DiskRoom, Fragment, Immediate, PrepareBatch, Proposal, Reply, Verdict
 from .._model.store_interface import Store
 from .._model.store_requests import PrepareRequest
@@ -42,13 +45,18 @@ _HOLDS: Final = {WAIT: _VERDICT.pack(VERDICT_WAIT, 0), FULL: _VERDICT.pack(VERDI
 class Preparer:
     """Calls the methods of one store that belong to the prepare step. Used on the applier's task only."""
 
-    def __init__(self, store: Store, wake: Callable[[], None], log: NodeLog) -> None:
+    def __init__(self, node: NativeNode, store: Store, wake: Callable[[], None], log: NodeLog) -> None:
+        self._node = node
         self._store = store
         self._wake = wake
         self._log = log
         #: Whether the store may hold uncommitted work.
         self._dirty = False
         self._logged_failure = False
+
+    @cached_property
+    def _marker(self) -> CallMarker:
+        return self._node.call_marker()
 
     async def serve(self, request: PrepareRequest) -> tuple[bytes, bool]:
         """Returns the packed verdicts, and whether a transaction is open. An exception means that the store has failed."""
@@ -63,8 +71,10 @@ class Preparer:
             disk = DiskRoom(for_growth, for_freeing, request.data[end + _DISK.size :].decode(), being_freed)
         full, draining = bool(flags & PREPARE_FULL), bool(flags & PREPARE_DRAINING)
         version, interrupted = request.version or 1, bool(flags & PREPARE_INTERRUPTED)
+        self._marker.request = request.request
+        wake, begin_call = self._wake, self._marker.begin_call
         batch = PrepareBatch(
-            proposals, time_us / 1e6, version, format, full, waiting, self._wake, draining, disk, interrupted
+            proposals, time_us / 1e6, version, format, full, waiting, wake, draining, disk, interrupted, begin_call
         )
         verdicts: Sequence[Verdict]
         if (step := self._store.prepare_step) is None:

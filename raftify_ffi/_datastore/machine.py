@@ -162,7 +162,6 @@ class DatastoreMachine(Machine, Prepare):
         self._check_owner()
         self.raise_format(batch.format)
         self.forget_strays()
-        self.node_host.note_running_batch()
         if any(len(call) >= self.judged_command_size for call, _ in batch.proposals):
             self.node_host.refresh_quota()  # it limits a large command's memory, and may have changed while idle
         last_index = max(self.index, self._reached_index)

@@ -6,6 +6,7 @@ from typing import Concatenate, Final
 
 import msgspec
 
+from .call_marker import CallMarker
 from .config import NativeConfig, as_text
 from .digest import NativeDigest
 from .event_queue import Answer, Queue
@@ -192,6 +193,11 @@ class NativeNode(Pointer):
     def prepare_wake(self) -> None:
         self._call(lib.raftify_prepare_wake)
 
+    def call_marker(self) -> CallMarker:
+        out = ffi.new("uint8_t **")
+        self._call(lib.raftify_call_marker_get, out)
+        return CallMarker(out[0])
+
     def answer(self, request: int, data: bytes, *, failed: bool) -> None:
         """Replies to a query with its result, or with the text of its failure."""
         self._call_keeping_gil(_answer, request, failed, data, len(data))
@@ -272,10 +278,6 @@ class NativeNode(Pointer):
     def report_prepare_room(self, room: int | None) -> None:
         """Reports the bytes that are left below the store's own limits, or None if it has none."""
         self.change_setting("prepare_room", "" if room is None else room)
-
-    def report_prepare_taken(self, count: int) -> None:
-        """Reports that the store begins to run the application's commands of another batch."""
-        self.change_setting("prepare_taken", count)
 
     def report_snapshot_overhead(self, size: int) -> None:
         """Reports the bytes that a snapshot has beyond the state's size."""

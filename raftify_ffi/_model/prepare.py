@@ -54,6 +54,7 @@ class PrepareBatch(Struct, frozen=True):
     #: Whether this is the first batch since a change of leader has rolled back an open transaction. It is only a hint.
     interrupted: bool = False
     #: A store that runs the application's code calls this before each proposal, with its position and its command's name.
+    #: The library blames that proposal for the time until the next call, or until the verdicts.
     begin_call: Callable[[int, str], None] = lambda position, name: None
 
 

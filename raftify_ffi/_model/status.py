@@ -215,7 +215,8 @@ class Status:
     #: When the warnings about `certificate_expires` begin. None without them.
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
-    #: For a class, it lists the warnings about its code.
+    #: For a class, it lists the warnings about its code. For a datastore, it names a command that was slow in the last
+    #: minute.
     store_notice: str | None = None
     #: The results that clients have not read yet. None if the node is not running.
     replies: ReplyStatus | None = None

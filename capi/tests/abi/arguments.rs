@@ -71,6 +71,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_prepare_done(n, 1, null(), 0, e);
         raftify_prepare_done_in_transaction(n, 1, null(), 0, e);
         raftify_prepare_wake(n, e);
+        raftify_call_marker_get(n, null_mut(), e);
         raftify_report_state_size(n, 1, e);
         raftify_client_set_state_quota(c, 1, 2, -2, e);
         raftify_send_message(n, 1, d, 1, -2, e);
@@ -160,6 +161,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_config_free(null_mut());
         raftify_error_free(null_mut());
         raftify_string_free(null_mut());
+        raftify_call_marker_free(null_mut());
         assert_eq!(raftify_queue_fd(null()), -1);
         assert_eq!((raftify_queue_drain(null_mut(), null_mut(), 9), raftify_node_number(n)), (0, 0));
         assert_eq!((raftify_client_number(c), raftify_queue_len(null())), (0, 0));

@@ -28,7 +28,8 @@ impl World {
         let delay = skewed(self.draws.machine(at.0), low, high);
         let slow = self.hosts.get(&at.0).map_or((0, 0), |h| h.slow_machine);
         let slow = if self.now < slow.1 { slow.0 } else { 0 };
-        let run_time = delay + slow + self.cost_of_next_batch(at);
+        let call_time = self.longest_call(at).map_or(0, |(_, time)| time);
+        let run_time = delay + slow + self.cost_of_next_batch(at) + call_time;
         if let Some(life) = self.life(at) {
             life.run_time = run_time;
         }

@@ -63,6 +63,8 @@ pub struct Clients {
     pub keep: bool,
     /// The time that these commands take to apply, instead of the profile's.
     pub costs: BTreeMap<u64, u64>,
+    /// The time that these commands take in the prepare step, where the state machine reports them as running.
+    pub call_times: BTreeMap<u64, u64>,
     pub counts: BTreeMap<&'static str, u64>,
 }
 

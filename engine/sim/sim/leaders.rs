@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use raftify_core::types::handover::{Handover, Reason};
+use raftify_core::types::machine::MachineRequest;
+use raftify_core::types::prepare::RunningCall;
 
 use super::act::Act;
 use super::event::Event;
@@ -25,6 +27,18 @@ impl World {
         host.disk.discount_pause(late);
     }
 
+    /// Returns the call that takes the time of the state machine's current request, and that time.
+    pub(super) fn longest_call(&self, at: Place) -> Option<(RunningCall, u64)> {
+        let MachineRequest::Prepare(batch) = self.hosts[&at.0].life.as_ref()?.machine.queue.front()? else {
+            return None;
+        };
+        let times = batch.proposals.iter().enumerate().filter_map(|(position, proposal)| {
+            let command = u64::from_le_bytes(*proposal.data.first_chunk()?);
+            Some((*self.clients.call_times.get(&command)?, position))
+        });
+        times.max().map(|(time, position)| (RunningCall { batch: batch.id, position, name: "Shop.order".into() }, time))
+    }
+
     pub(super) fn report_before_tick(&mut self, at: Place, interval: u64) {
         let now = self.now;
         let stream_from = |peer: &u64| self.hosts.get(peer)?.life.as_ref()?.streams.get(&at.0);
@@ -32,11 +46,13 @@ impl World {
         let senders: Vec<u64> = self.network.narrow.keys().copied().filter(is_sending).collect();
         let stall = self.hosts[&at.0].stalls.at(now);
         let has_own_work = self.hosts[&at.0].has_own_work;
+        let call = self.longest_call(at).map(|(call, _)| call);
 
         let Some(life) = self.life(at) else { return };
         life.next_tick = now + interval;
         let has_work = has_own_work || life.machine.busy || life.core.needs_application_probe();
         let wait = stall.filter(|_| has_work).map_or(0, |block| now - block.start);
+        life.core.note_running_call(call);
         life.core.note_application_wait(Duration::from_micros(wait));
         senders.into_iter().for_each(|peer| life.core.note_partial_message(peer));
     }

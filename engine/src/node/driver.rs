@@ -9,6 +9,7 @@ mod output;
 mod own_files;
 mod pause;
 mod peers;
+mod slow_calls;
 mod slow_members;
 mod storage;
 mod tasks;
@@ -50,6 +51,7 @@ use crate::wire::{Hello, Welcome};
 use outages::Outages;
 use own_files::OwnFiles;
 use pause::Pause;
+use slow_calls::SlowCallLog;
 use slow_members::SlowMemberLog;
 
 /// The maximum number of inputs per turn. The rest wait for the next turn, so that ticks and messages are not
@@ -122,6 +124,7 @@ struct Driver {
     status_at: Instant,
     commit_timer: CommitTimer,
     slow_members: SlowMemberLog,
+    slow_calls: SlowCallLog,
     pause: Pause,
     outages: Outages,
     tasks: tasks::Tasks,
@@ -309,6 +312,7 @@ impl Driver {
             status_at: origin,
             commit_timer: CommitTimer::default(),
             slow_members: SlowMemberLog::default(),
+            slow_calls: SlowCallLog::default(),
             pause: Pause::default(),
             outages: Outages::default(),
             tasks: Default::default(),
@@ -506,6 +510,7 @@ impl Driver {
         if self.sink.has_no_queries() {
             self.core.queries_taken();
         }
+        self.core.note_running_call(self.shared.call_marker.read());
         self.core.note_application_wait(self.measure_application_wait());
         for peer in self.transport.take_partial_senders() {
             self.core.note_partial_message(peer);

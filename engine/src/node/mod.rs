@@ -17,6 +17,7 @@
 //! - A panic in the core stops only this node (rule P7, a node survives its input).
 //! - `closed` is the last call that a sink receives.
 
+mod call_marker;
 mod chunks;
 mod commit_timer;
 mod driver;
@@ -46,6 +47,7 @@ use crate::status::Status;
 use crate::sys::locks::lock;
 use crate::sys::runtime::Runtime;
 use crate::tasks::TaskOutcome;
+pub use call_marker::{CALL_MARKER_BYTES, CallMarker};
 pub use durations::{Durations, HistogramCounts};
 use inbox::{Bounds, Inbox, Input};
 use open::Opened;
@@ -296,6 +298,11 @@ impl Node {
     pub fn report_task(&self, name: &str, outcome: TaskOutcome) -> Result<()> {
         self.check_process()?;
         self.0.inbox.send(Input::Task(name.into(), outcome))
+    }
+
+    /// Returns the memory in which the state machine says which call it is running.
+    pub fn call_marker(&self) -> Arc<CallMarker> {
+        Arc::clone(&self.0.shared.call_marker)
     }
 
     /// Returns this node's log write and commit latencies.

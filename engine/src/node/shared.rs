@@ -5,6 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use tokio::sync::mpsc;
 
+use super::call_marker::CallMarker;
 use super::durations::Histograms;
 use super::inbox::{InboxState, Input};
 use super::open::Opened;
@@ -16,6 +17,7 @@ use crate::status::{Role, Status};
 pub(crate) struct NodeShared {
     pub status: Mutex<Status>,
     pub durations: Arc<Histograms>,
+    pub call_marker: Arc<CallMarker>,
     pub files: SnapshotFiles,
     pub inbox_state: Arc<InboxState>,
     pub budget: Budget,
@@ -74,6 +76,7 @@ impl NodeShared {
         NodeShared {
             status: Mutex::new(status),
             durations: Arc::default(),
+            call_marker: Arc::default(),
             files: SnapshotFiles::new(opened.snapshots.clone()),
             inbox_state: Arc::default(),
             budget: Budget::new(Limits::of(&options.config), move || drop(inbox.send(Input::RepliesRead))),

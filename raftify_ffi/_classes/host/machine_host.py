@@ -57,9 +57,6 @@ class MachineHost:
     def report_duplicates(self, text: str) -> None:
         """Called with the existing duplicates in a datastore's unique indexes, or with `""` if there are none."""
 
-    def note_running_batch(self) -> None:
-        """Called before a datastore runs a batch, which may block the event loop (S42, choice of leader)."""
-
     def enforce_derived_quotas(self) -> None:
         """Called when the state has become a datastore, whose leader can tell which commands add nothing (S28)."""
 

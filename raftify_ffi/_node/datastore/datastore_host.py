@@ -10,8 +10,6 @@ from ..classes.class_host import ClassHost
 
 
 class DatastoreHost(ClassHost):
-    _batches = 0
-
     def report_command_error(self, error: BaseException) -> None:
         if self._node.applier is not None:
             self._node.applier.tracebacks.report("a command", error, "Its changes were undone")
@@ -30,8 +28,3 @@ class DatastoreHost(ClassHost):
     def enforce_derived_quotas(self) -> None:
         with suppress(RaftError):  # the node has stopped
             self._native.enforce_derived_quotas()
-
-    def note_running_batch(self) -> None:
-        self._batches += 1
-        with suppress(RaftError):  # the node has stopped
-            self._native.report_prepare_taken(self._batches)

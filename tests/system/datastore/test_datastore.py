@@ -4,11 +4,10 @@ import itertools
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 
 import pytest
 
-from raftify_ffi import ApplyError, QuotaExceeded, RaftError, Refused
+from raftify_ffi import ApplyError, QuotaExceeded, RaftTimeout, Refused
 from support.harness import ProcessCluster, free_addrs, peer_list, script
 from support.polling import TIMEOUT, eventually
 from support.programs.datastore_node import Tracker
@@ -188,13 +187,28 @@ def test_a_slow_command_runs_once_and_keeps_its_leader(tmp_path):
         assert client.call(Tracker.contents)[2] == 1
         assert sum(node.process.text().count("dawdling") for node in cluster.nodes) == 1
         assert cluster.leader().status().term == term
+        assert "Tracker.dawdle has blocked node" in leader.status().store_notice
+        leader.process.wait_for_output("Tracker.dawdle has blocked node")
 
 
-@pytest.mark.deep
-def test_a_command_that_outlasts_its_deadline_costs_its_leader_the_leadership(tmp_path):
+@pytest.mark.parametrize("route", ["client", pytest.param("follower", marks=pytest.mark.deep)])
+def test_a_stuck_command_is_rejected_and_named_and_blocks_only_its_leader(tmp_path, route):
     with ProcessCluster(tmp_path, script("datastore_node.py", hung_program=3)) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
-        with leader.connect() as client, suppress(RaftError):
-            client.within(5).call(Tracker.dawdle, 10 * TIMEOUT)
+        with (
+            ThreadPoolExecutor() as pool,
+            cluster.connect(session=True) if route == "client" else follower.connect() as client,
+        ):
+            stuck = pool.submit(client.within(5).call, Tracker.dawdle, 10 * TIMEOUT)
+            leader.process.wait_for_output("dawdling")
+            assert client.call(Tracker.open, "other", "waits behind it").notes == ["waits behind it"]
 
-        eventually("another leader", lambda: follower.status().leader_id not in (None, leader.id))
+            with pytest.raises(RaftTimeout, match=r"Tracker\.dawdle was not committed") as raised:
+                stuck.result(TIMEOUT)
+            assert (raised.value.committed, raised.value.retryable) == (False, False)
+
+        text = f"Tracker.dawdle is stuck, and blocks node {leader.id}"
+        follower.process.wait_for_output(text)
+        assert text in leader.status().store_alarm
+        assert text in raftify_cli(tmp_path, "status", follower.addr).stdout
+        assert sum(node.process.text().count("dawdling") for node in cluster.nodes) == 1

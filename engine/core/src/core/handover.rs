@@ -21,8 +21,11 @@ impl Core {
 
     /// Reports for how long work has been waiting for the application to accept it. Call it before each tick.
     pub fn note_application_wait(&mut self, wait: Duration) {
-        let overrun = self.prepare.overrun(&self.local, hung_program(&self.local));
-        // Later commands wait in the prepare step, so a batch that never ends may be the only work of the application.
+        let hung_after = hung_program(&self.local);
+        // Nothing excuses a call whose round was discarded.
+        let overrun = (self.calls.running())
+            .map(|(call, duration)| self.prepare.overrun(self.local.now, call, hung_after).unwrap_or(duration));
+        // Later commands wait in the prepare step, so a call that never ends may be the only work of the application.
         let wait = micros(wait).max(overrun.unwrap_or(0));
         self.transfers.ranking.delays.note_application_wait(&self.local, wait, overrun == Some(0));
     }
@@ -69,7 +72,7 @@ impl Core {
     pub(super) fn tick_ranking(&mut self) {
         let own = self.own_facts();
         let is_busy = !self.writes.is_idle() || !self.pipeline.is_idle() || self.snapshots.is_storing();
-        let Core { local, consensus, peers, transfers, forwards, writes, out, .. } = self;
+        let Core { local, consensus, peers, transfers, forwards, writes, .. } = self;
 
         let ranking = &mut transfers.ranking;
         if let Some(number) = forwards.newest_unanswered(consensus.term()) {
@@ -85,8 +88,11 @@ impl Core {
             writes.extra().identity = Some(local.identity.clone());
         }
         if let Some(handover) = decision {
-            transfers.hand_over(local, consensus, peers, handover);
-            out.handover = Some(handover);
+            if !handover.reason.is_optional() {
+                self.reject_slow_call();
+            }
+            self.transfers.hand_over(&self.local, &mut self.consensus, &self.peers, handover);
+            self.out.handover = Some(handover);
         }
     }
 

@@ -106,6 +106,9 @@ impl Core {
     /// `may_drain` is set, the open transaction finishes first. Call it at least on every tick.
     pub fn transfer_before_close(&mut self, may_drain: bool) -> BeforeClose {
         self.note_planned_stop();
+        if !may_drain {
+            self.reject_slow_call();
+        }
         let is_busy = may_drain && self.prepare.is_busy(&self.pipeline);
         self.transfers.before_close(&self.local, &mut self.consensus, &self.peers, is_busy)
     }

@@ -147,6 +147,7 @@ impl Core {
                 self.pipeline.finish_digest(id).map(|at| self.slice_hashed(at, digest))
             }
             MachineAnswer::Prepared { id, verdicts, in_transaction } => {
+                self.calls.batch_answered(&self.local, id);
                 self.prepare.prepared(&self.local, id, verdicts, in_transaction)
             }
             MachineAnswer::Wake => {

@@ -58,6 +58,7 @@ use crate::peers::older_copies::OlderCopies;
 use crate::peers::roll_calls::RollCalls;
 use crate::peers::table::PeerTable;
 use crate::prepare::PrepareStep;
+use crate::prepare::calls::CallTimer;
 use crate::repair::Repairs;
 use crate::replication::commit_coalescer::CommitCoalescer;
 use crate::replication::fetches::Fetches;
@@ -102,6 +103,7 @@ pub struct Core {
     pub(crate) reads: PendingReads,
     pub(crate) queries: Queries,
     pub(crate) prepare: PrepareStep,
+    pub(crate) calls: CallTimer,
 
     pub(crate) pipeline: ApplyPipeline,
     pub(crate) program: Program,

@@ -1,12 +1,13 @@
 //! Runs the prepare step (S27, prepare step): appends what it accepts, and delivers its answers.
 
 use super::Core;
-use crate::prepare::held::Waiter;
+use crate::prepare::held::{Ticket, Waiter};
 use crate::prepare::round::Judged;
 use crate::requests::INTERNAL_TOKEN;
 use crate::requests::operation::Operation;
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode};
+use crate::types::prepare::{RunningCall, SlowCall, SlowCallState};
 use crate::types::wire::ForwardAnswer;
 
 impl Core {
@@ -31,15 +32,70 @@ impl Core {
         self.deliver_held_answers();
         if self.takes_proposals() {
             self.finish_round();
-            if self.prepare.discard_abandoned(&mut self.pipeline, &mut self.out) {
-                let mut entries = self.own_entries();
-                entries.push(EntryKind::Fragment, Vec::new());
-                self.append_own(entries);
-            }
+            self.end_abandoned_fragments();
             self.serve_queue();
             self.finish_round();
         }
+        if self.transfers.is_drain_over(&self.local) && self.slow_command().is_some() {
+            // An optional handover can wait until the call ends or counts as hung.
+            if !self.transfers.is_requested() {
+                return;
+            }
+            self.reject_slow_call();
+        }
         self.transfers.finish_drain(&self.local, &mut self.consensus, self.prepare.is_busy(&self.pipeline));
+    }
+
+    fn end_abandoned_fragments(&mut self) {
+        if self.prepare.discard_abandoned(&mut self.pipeline, &mut self.out) {
+            let mut entries = self.own_entries();
+            entries.push(EntryKind::Fragment, Vec::new());
+            self.append_own(entries);
+        }
+    }
+
+    /// If the current round is blocked by a slow call, returns its command, and the error that would reject it.
+    fn slow_command(&self) -> Option<(Ticket, Error)> {
+        let (call, error) = self.calls.rejection(&self.local)?;
+        Some((self.prepare.ticket_of(call)?, error))
+    }
+
+    /// Keeps a slow call from blocking the next leader too. Call it right before giving up leadership without waiting
+    /// for the round. The round's other commands go to that leader.
+    pub(super) fn reject_slow_call(&mut self) {
+        let Some((ticket, error)) = self.slow_command() else { return };
+        self.prepare.discard_round(&mut self.pipeline, &mut self.out);
+
+        let mut time_us = None;
+        if self.takes_proposals() {
+            self.end_abandoned_fragments();
+            time_us = Some(self.log_time.next(self.local.wall_us, self.local.now));
+        }
+        match self.prepare.reject_finally(ticket, &error, time_us) {
+            Some(rejection) => self.log_held(&rejection),
+            None => self.deliver_held_answers(),
+        }
+    }
+
+    /// Reports the last call that the state machine has begun. Call it before each tick, and before
+    /// [`Core::note_application_wait`].
+    pub fn note_running_call(&mut self, call: Option<RunningCall>) {
+        self.calls.tick(&self.local, call);
+    }
+
+    /// The call that is blocking this node, if it is slow.
+    pub(super) fn running_slow_call(&self) -> Option<SlowCall> {
+        self.calls.running_report(&self.local, self.transfers.ranking.is_application_hung(&self.local))
+    }
+
+    /// Returns this node's current and recent slow calls, and the stuck ones of the other members.
+    pub fn slow_calls(&self) -> Vec<SlowCall> {
+        let stuck_on = |node| {
+            let report = self.peers.report(node).filter(|report| !report.stuck_call.is_empty())?;
+            Some(SlowCall { node, name: report.stuck_call.clone(), state: SlowCallState::Stuck })
+        };
+        let own = self.running_slow_call().into_iter().chain(self.calls.ended_report(&self.local));
+        own.chain(self.local.cluster.member_ids().filter_map(stuck_on)).collect()
     }
 
     /// Passes the next held commands to a round, or straight to the log (S39, admission).

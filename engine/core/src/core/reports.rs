@@ -8,6 +8,7 @@ use crate::repair::pending_repair;
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskState;
 use crate::types::member_report::{MemberReport, TrafficReport};
+use crate::types::prepare::SlowCallState;
 
 impl Core {
     pub fn receive_report(&mut self, from: NodeId, report: MemberReport) {
@@ -52,6 +53,7 @@ impl Core {
             busy_ticks: ranking.traffic.busy_ticks,
             sent_forward: ranking.traffic.sent_forward,
         };
+        let stuck_call = self.running_slow_call().filter(|call| call.state == SlowCallState::Stuck);
         let report = MemberReport {
             start: self.local.start,
             applied_index: self.applied(),
@@ -62,6 +64,7 @@ impl Core {
             has_stepped_down: ranking.has_stepped_down,
             delay: ranking.delays.delay(),
             application_peak_ms: ranking.delays.application_peak() / 1000,
+            stuck_call: stuck_call.map(|call| call.name).unwrap_or_default(),
             traffic: Some(traffic),
             backoff: Some(ranking.backoff.levels()),
             release: release_report(&self.local, &self.peers).map(Box::new),

@@ -236,6 +236,7 @@ impl Core {
             reads: Default::default(),
             queries: Default::default(),
             prepare: Default::default(),
+            calls: Default::default(),
             pipeline,
             program,
             format_proposal: Default::default(),

@@ -17,6 +17,7 @@ use crate::peers::table::PeerTable;
 use crate::peers::table::other_code;
 use crate::prepare::quota::{enforced_quota, quota};
 use crate::types::cluster::NodeId;
+use crate::types::prepare::{SlowCall, SlowCallState};
 use crate::types::status::{PeerStatus, QuotaStatus, Resource, Role, ShareStatus, Status};
 use crate::types::wire::RELEASE;
 
@@ -56,6 +57,15 @@ pub(super) fn role(local: &Local, consensus: &Consensus, peers: &PeerTable) -> R
             Role::Waiting
         }
         StateRole::Follower => Role::Follower,
+    }
+}
+
+/// Adds a slow call to the state machine's own text. A blocked state machine could not report it.
+fn with_call(text: Option<&str>, call: Option<&SlowCall>) -> Option<String> {
+    match (call, text) {
+        (Some(call), Some(text)) => Some(format!("{call}. Also, {text}")),
+        (Some(call), None) => Some(call.to_string()),
+        (None, text) => text.map(str::to_owned),
     }
 }
 
@@ -127,6 +137,8 @@ impl Core {
         let log_cache = memory("log_cache", limit, self.consensus.log().cached_bytes().min(limit));
         let cached_results =
             memory("cached_results", self.local.config.max_cached_result_bytes, self.pipeline.sessions.result_bytes());
+        let slow_call = self.running_slow_call().or_else(|| self.calls.ended_report(&self.local));
+        let stuck_call = slow_call.as_ref().filter(|call| call.state == SlowCallState::Stuck);
         Status {
             node_id: self.local.id,
             addr: self.local.addr.clone(),
@@ -165,8 +177,8 @@ impl Core {
             quota: self.quota_status(),
             disk: self.disk.status(),
             code_notice: self.local.config.code_notice.clone(),
-            store_notice: self.local.config.store_notice.clone(),
-            store_alarm: self.local.config.store_alarm.clone(),
+            store_notice: with_call(self.local.config.store_notice.as_deref(), slow_call.as_ref()),
+            store_alarm: with_call(self.local.config.store_alarm.as_deref(), stuck_call),
             switch_blocker: switch_blocker(&self.local).cloned(),
             switch_check_index: switch_check_index(&self.local),
             other_code: other_code(&self.local, &self.peers),

@@ -94,7 +94,7 @@ impl Held {
 }
 
 /// The position of a command in the arrival order.
-pub(super) type Ticket = u64;
+pub(crate) type Ticket = u64;
 
 /// Each command is in `ready`, in `waiting`, in the batch that the state machine is judging, or among the copies.
 #[derive(Default)]

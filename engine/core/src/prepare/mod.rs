@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A held request is in the state `Forwarded`, on the leader too. `routes` takes requests in and answers them, `round`
-//! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit.
+//! runs one batch, `fragments` lets a command span rounds, and `quota` decides how many commands fit. `calls` times
+//! the command that the state machine is running.
 //!
 //! Commands that wait for admission use the same queue (S39, admission). `hold_or_log` decides which enter it. `turns`
 //! chooses the next ones, which skip the round unless one needs a verdict. `copies` answers the retries of logged
@@ -23,6 +24,7 @@
 
 #[cfg(test)]
 mod admission_tests;
+pub(crate) mod calls;
 mod copies;
 pub(crate) mod departures;
 mod fragments;
@@ -331,7 +333,7 @@ impl PrepareStep {
     }
 
     /// Puts the commands of the current round back, and tells the state machine to drop its uncommitted work.
-    fn discard_round(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) {
+    pub(crate) fn discard_round(&mut self, pipeline: &mut ApplyPipeline, out: &mut Actions) {
         for ticket in self.round.take().into_iter().flat_map(|round| round.tickets) {
             self.held.put_back(ticket, false);
         }

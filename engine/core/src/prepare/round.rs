@@ -25,13 +25,13 @@ use crate::types::entry_context::{Context, note_session};
 use crate::types::entry_kind::EntryKind;
 use crate::types::error::{Error, ErrorCode, Result};
 use crate::types::machine::MachineRequest;
-use crate::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict, Proposal, REWRITE_SLACK_BYTES};
+use crate::types::prepare::{PrepareBatch, PrepareMode, PrepareVerdict, Proposal, REWRITE_SLACK_BYTES, RunningCall};
 use crate::types::rejection::Rejection;
 use crate::types::wire::ForwardAnswer;
 
 /// The number of rounds whose answers may wait for confirmation. It bounds the memory of a partitioned leader.
 const MAX_UNCONFIRMED_ROUNDS: usize = 8;
-/// For how long a batch that the state machine is running may keep its leader from counting as hung.
+/// For how long a call that the state machine is running may keep its leader from counting as hung.
 const MAX_RUN_TIME: Micros = 30_000_000;
 
 pub(super) struct Round {
@@ -39,10 +39,6 @@ pub(super) struct Round {
     request: Option<u64>,
     pub time_us: u64,
     began_at: Micros,
-    /// The setting `prepare_taken` at that time.
-    taken_before: Option<u64>,
-    /// The time that the most patient caller had left.
-    longest_timeout: Micros,
     /// Whether a transaction was open at that time.
     began_in_transaction: bool,
     pub tickets: Vec<Ticket>,
@@ -114,13 +110,32 @@ impl PrepareStep {
             && self.unconfirmed.len() < MAX_UNCONFIRMED_ROUNDS
     }
 
-    /// If the state machine is running the commands of a batch, returns for how long that has counted as a hang. The
-    /// count starts `hung_after` before the latest deadline, so that a hang is found at that deadline.
-    pub(crate) fn overrun(&self, local: &Local, hung_after: Micros) -> Option<Micros> {
-        let round = self.round.as_ref()?;
-        let is_running = round.verdicts.is_none() && round.taken_before != local.config.prepare_taken;
-        let allowed = round.longest_timeout.saturating_sub(hung_after).min(MAX_RUN_TIME);
-        is_running.then(|| local.now.saturating_sub(round.began_at).saturating_sub(allowed))
+    /// Returns the command of this call, unless its round has ended or was discarded.
+    pub(crate) fn ticket_of(&self, call: &RunningCall) -> Option<Ticket> {
+        let round = self.round.as_ref().filter(|round| round.request == Some(call.batch))?;
+        round.tickets.get(call.position).copied()
+    }
+
+    /// Returns for how long a call of the current round has counted as a hang. The count starts `hung_after` before
+    /// its deadline, so that a hang is found at that deadline.
+    pub(crate) fn overrun(&self, now: Micros, call: &RunningCall, hung_after: Micros) -> Option<Micros> {
+        let command = self.held.get(self.ticket_of(call)?)?;
+        let began_at = self.round.as_ref()?.began_at;
+        let timeout = command.deadline.map_or(Micros::MAX, |deadline| deadline.saturating_sub(began_at));
+        let allowed = timeout.saturating_sub(hung_after).min(MAX_RUN_TIME);
+        Some(now.saturating_sub(began_at).saturating_sub(allowed))
+    }
+
+    /// Fails a command whose round was discarded. In a session, that takes an entry even for a first attempt, because
+    /// its retry may be on its way to the next leader. `time_us` is `None` if this leader can append nothing.
+    pub(crate) fn reject_finally(&mut self, ticket: Ticket, error: &Error, time_us: Option<u64>) -> Option<Judged> {
+        let command = self.held.remove(ticket)?;
+        let Some(time_us) = time_us.filter(|_| command.place.is_some()) else {
+            self.fail_held(&command, error);
+            return None;
+        };
+        let data = Rejection::new(error.code, &error.message).encode();
+        Some(Judged::without_verdicts(vec![Held { kind: EntryKind::Rejection, data, ..command }], time_us))
     }
 
     /// Whether a new round has something to do. It wakes the waiting commands if the state machine has asked for them.
@@ -168,8 +183,6 @@ impl PrepareStep {
             request,
             time_us,
             began_at: local.now,
-            taken_before: local.config.prepare_taken,
-            longest_timeout: proposals.iter().map(|one| one.timeout.unwrap_or(Micros::MAX)).max().unwrap_or(0),
             began_in_transaction: self.in_transaction,
             tickets,
             bytes,

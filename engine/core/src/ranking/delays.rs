@@ -89,9 +89,9 @@ pub(crate) struct Delays {
     application_waits: Waits,
     late_ticks: Waits,
     application_wait: Micros,
-    /// The part of that wait for which no running batch of the prepare step accounts.
+    /// The part of that wait for which no running call of the prepare step accounts.
     unexcused_wait: Micros,
-    /// Whether such a batch accounts for the wait now.
+    /// Whether such a call accounts for the wait now.
     pub is_running_batch: bool,
     interval_number: Option<u64>,
     /// The newest one is first.

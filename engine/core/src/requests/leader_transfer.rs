@@ -128,7 +128,10 @@ impl Transfers {
             }
             let until = local.now.saturating_add(micros(drain_time(local)));
             self.drain = Some(Drain { target, until: self.drain.map_or(until, |drain| drain.until) });
-            self.finish_drain(local, consensus, true);
+            // With the prepare step, even a drain without time ends there, so that a slow call is rejected first.
+            if local.config.prepare != PrepareMode::Always {
+                self.finish_drain(local, consensus, true);
+            }
         }
         Ok(target)
     }
@@ -140,6 +143,15 @@ impl Transfers {
 
     pub(crate) fn is_draining(&self) -> bool {
         self.drain.is_some() || self.is_closing
+    }
+
+    /// Whether an operator or the application has asked for the last transfer.
+    pub(crate) fn is_requested(&self) -> bool {
+        self.cause == Cause::Request
+    }
+
+    pub(crate) fn is_drain_over(&self, local: &Local) -> bool {
+        self.drain.is_some_and(|drain| drain.until <= local.now)
     }
 
     /// Has raft begin the transfer, unless the prepare step is busy and still has time.

@@ -32,7 +32,7 @@ const MAX_LANGUAGE: usize = 64;
 /// The maximum size of a code fingerprint or report. A fingerprint must fit in the handshake.
 pub(crate) const MAX_CODE_BYTES: usize = 16 << 10;
 /// The settings that the state machine changes at run time. They are not offered to operators.
-const SET_BY_MACHINE: [&str; 17] = [
+const SET_BY_MACHINE: [&str; 16] = [
     "activate_format",
     "enforce_derived_quotas",
     "leader_job",
@@ -40,7 +40,6 @@ const SET_BY_MACHINE: [&str; 17] = [
     "machine_progress",
     "prepare_command_size",
     "prepare_room",
-    "prepare_taken",
     "snapshot_overhead",
     "store_disk_room",
     "code_error",
@@ -272,9 +271,6 @@ settings! {
     /// The bytes left below a limit that the state machine enforces itself. With [`PrepareMode::Quota`], commands are
     /// judged whenever they might not fit.
     prepare_room: Option<u64> = None, number_or_empty;
-    /// A state machine that runs the application's commands in the prepare step changes this whenever it begins a batch
-    /// (S42, choice of leader).
-    prepare_taken: Option<u64> = None, optional_number;
     /// The size of state, in bytes, that this member can hold; 0 means no limit (S28, state quota).
     state_quota: u64 = 0, number;
     /// Whether commands are rejected at `state_quota`. Otherwise it is only reported.

@@ -53,6 +53,10 @@ pub struct MemberReport {
     /// The longest recent delay that its application has caused. It is known before `delay` is.
     #[prost(uint64, tag = "23")]
     pub application_peak_ms: u64,
+    /// The name of the call that makes its application count as hung, or empty. The other members log it, because the
+    /// sender's log passes through that application.
+    #[prost(string, tag = "24")]
+    pub stuck_call: String,
     #[prost(message, optional, tag = "21")]
     pub traffic: Option<TrafficReport>,
     #[prost(message, optional, tag = "22")]

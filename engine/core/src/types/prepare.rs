@@ -1,7 +1,10 @@
 //! The prepare step's interface to the state machine (S27, prepare step).
 
+use std::fmt;
+
 use bytes::Bytes;
 
+use super::cluster::NodeId;
 use super::disk::DiskRoom;
 use crate::clock::Micros;
 
@@ -72,4 +75,48 @@ pub enum PrepareVerdict {
     OverQuota(String),
     /// Holds the command until [`MachineAnswer::Wake`](super::machine::MachineAnswer::Wake).
     Wait,
+}
+
+/// A command of a [`PrepareBatch`] whose application code the state machine has begun to run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunningCall {
+    pub batch: u64,
+    /// Its position among the batch's proposals.
+    pub position: usize,
+    pub name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlowCallState {
+    Running,
+    /// It is still running, and its node's application counts as hung.
+    Stuck,
+    /// It has ended after this long.
+    Ended(Micros),
+}
+
+/// A call that has kept all other commands of a node waiting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlowCall {
+    pub node: NodeId,
+    pub name: String,
+    pub state: SlowCallState,
+}
+
+impl fmt::Display for SlowCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const ADVICE: &str = "move slow work out of the command";
+        let SlowCall { node, name, state } = self;
+        match state {
+            SlowCallState::Running => {
+                write!(f, "{name} is slow, and all commands on node {node} wait for it; {ADVICE}")
+            }
+            SlowCallState::Stuck => {
+                write!(f, "{name} is stuck, and blocks node {node}; restart that node unless it recovers, and {ADVICE}")
+            }
+            SlowCallState::Ended(duration) => {
+                write!(f, "{name} has blocked node {node} for {:.1} s; {ADVICE}", *duration as f64 / 1e6)
+            }
+        }
+    }
 }

@@ -129,7 +129,6 @@ impl Driver {
                 | "machine_progress"
                 | "prepare_command_size"
                 | "prepare_room"
-                | "prepare_taken"
                 | "snapshot_overhead"
                 | "store_disk_room"
                 | "store_notice"
@@ -139,7 +138,7 @@ impl Driver {
         );
         let level = if is_routine { slog::Level::Debug } else { slog::Level::Info };
         // The application reports these so often that they would flood even a debug log.
-        if !matches!(name, "shares" | "prepare_taken") {
+        if name != "shares" {
             self.log(level, "raft", || match &changed {
                 Ok(()) => format!("the setting {name} is now {value}"),
                 Err(error) => format!("the setting {name} was not changed: {}", error.message),

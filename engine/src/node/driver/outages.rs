@@ -235,7 +235,8 @@ impl Driver {
         if let Some(text) = self.outages.due_notice(self.core.peers_notice(), delay) {
             self.log(Level::Warning, "raft", || text);
         }
-        let messages = self.slow_members.update(self.origin.elapsed(), &lock(&self.shared.status).slow_members);
+        let mut messages = self.slow_members.update(self.origin.elapsed(), &lock(&self.shared.status).slow_members);
+        messages.extend(self.slow_calls.update(self.core.slow_calls()));
         for text in messages {
             self.log(Level::Warning, "raft", || text);
         }
