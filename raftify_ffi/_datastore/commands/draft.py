@@ -20,7 +20,7 @@ from ..._values.codec.compare import is_immutable
 from ..rows.row_type import RowType
 from ..state.contents import apply_change
 from ..state.log_entries import AlarmChange
-from .nested_calls import NestedCall, nested_function
+from .nested_calls import CallBudget, NestedCall, nested_function
 from .size_limits import RowMemory, rows_too_large
 from .table_draft import UNENCODED, TableDraft
 
@@ -66,10 +66,8 @@ class Draft:
         self.watched_rows: dict[Any, Any] | None = None
         #: The calls of its own commands and queries that are running, outermost first.
         self.calls: list[NestedCall] = []
-        #: For each method, how much of its budget the nested calls have used, and the errors that could not be undone.
-        self.saved_items: dict[Any, int] = {}
-        self.unsaved_failures: list[BaseException] = []
-        self.is_repeated = False
+        #: None until its first nested call.
+        self.budget: CallBudget | None = None
         #: The assigned rows whose memory is only estimated, and that estimate.
         self._unmeasured: list[tuple[TableDraft, bytes]] = []
         self._estimated_bytes = 0
@@ -98,18 +96,19 @@ class Draft:
 
     def _call[T](self, method: Callable[[Any, Any], T], argument: Any) -> T:
         """Runs the method again if it has caught the error of a nested command that was not undone exactly."""
-        try:
-            result = method(self.state, argument)
-            if not self.unsaved_failures:
-                return result
-        except Exception as error:
-            if all(one is error for one in self.unsaved_failures):
-                raise
+        while True:
+            try:
+                result = method(self.state, argument)
+                if self.budget is None or not self.budget.failures:
+                    return result
+            except Exception as error:
+                if self.budget is None or all(one is error for one in self.budget.failures.values()):
+                    raise
 
-        self.undo()
-        self.begin(self.where)
-        self.is_repeated = True
-        return method(self.state, argument)
+            budget = self.budget.for_next_run()
+            self.undo()
+            self.begin(self.where)
+            self.budget = budget
 
     def _finish(self) -> None:
         if self.rejection is not None:
@@ -170,11 +169,8 @@ class Draft:
         self.postponed.clear()
         self.copies.clear()
         self._unmeasured.clear()
-        if self.saved_items:
-            self.saved_items.clear()
-            self.unsaved_failures.clear()
-        self.rejection = self.watched_rows = None
-        self.has_assigned_fields = self.is_repeated = False
+        self.rejection = self.watched_rows = self.budget = None
+        self.has_assigned_fields = False
         self.mutable_bytes = self.immutable_bytes = self._estimated_bytes = 0
 
     def undo(self) -> None:

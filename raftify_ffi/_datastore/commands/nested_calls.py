@@ -5,11 +5,12 @@ call touches are saved, and whatever its arguments reach.
 
 Saving one large row in each step of a loop would take quadratic time. So each method has a budget for that, which grows
 with each call. A call beyond it saves only the rows that it decodes. If such a call of a command raises, and the outer
-command goes on, that runs again without the budget.
+command goes on, that runs again, and saves everything for that call.
 """
 
 import functools
-from collections.abc import Callable, Iterable
+import sys
+from collections.abc import Callable, Container, Iterable
 from operator import is_not
 from typing import Any, Final, Protocol
 
@@ -23,6 +24,29 @@ from .table_draft import TableDraft
 #: The items of records and containers that one method's calls may save in a command, and what each call adds to that.
 _BUDGET_ITEMS: Final = 20_000
 _ITEMS_PER_CALL: Final = 100
+
+
+class CallBudget:
+    """Decides which of the nested calls in one run of a command save everything. They are numbered as they begin."""
+
+    def __init__(self, exempt: Container[int] = ()) -> None:
+        self._exempt = exempt
+        self._calls = 0
+        #: What each method has used of its budget.
+        self.spent: dict[Method[Any, Any, Any], int] = {}
+        #: The errors of the commands that could not be undone, by their numbers.
+        self.failures: dict[int, BaseException] = {}
+
+    def begin_call(self, method: Method[Any, Any, Any]) -> tuple[int, bool]:
+        """Returns the call's number, and whether it saves everything."""
+        self._calls += 1
+        spent = self.spent[method] = self.spent.get(method, 0) - _ITEMS_PER_CALL
+        is_exempt = self._calls in self._exempt and not isinstance(method, Query)
+        return self._calls, spent < _BUDGET_ITEMS or is_exempt
+
+    def for_next_run(self) -> CallBudget:
+        """The calls of a second run may differ from those of the first. So a third one has no limit."""
+        return CallBudget(range(sys.maxsize) if self._exempt else frozenset(self.failures))
 
 
 class OpenDraft(Protocol):
@@ -39,9 +63,7 @@ class OpenDraft(Protocol):
     mutable_bytes: int
     immutable_bytes: int
     rejection: Exception | None
-    saved_items: dict[Any, int]
-    unsaved_failures: list[BaseException]
-    is_repeated: bool
+    budget: CallBudget | None
 
     def is_in_state(self, rows: TableDraft) -> bool: ...
 
@@ -88,22 +110,19 @@ class NestedCall:
         #: This call's part of the method's budget.
         self._spent = 0
 
-        so_far = draft.saved_items[method] = draft.saved_items.get(method, 0) - _ITEMS_PER_CALL
-        self._is_complete = so_far < _BUDGET_ITEMS or self._ignores_budget()
+        self._budget = draft.budget = draft.budget or CallBudget()
+        self._number, self._is_complete = self._budget.begin_call(method)
         self._save(arguments)
         #: The first of the saved objects are those of the arguments, and the others are certainly within rows.
         self._argument_count = len(self._objects)
         if self._objects.has_opaque_value:  # such as an iterator or a function, which may lead to any row
             self._save(item[0] for rows in draft.tables.values() for item in rows.held.values())
 
-    def _ignores_budget(self) -> bool:
-        return False
-
     def _save(self, values: Iterable[Any]) -> None:
         if self._is_complete:
             items = self._objects.add(values)
             self._spent += items
-            self._draft.saved_items[self._method] += items
+            self._budget.spent[self._method] += items
 
     def after_decode(self, value: Any) -> None:
         """Called for a mutable row that was not held. Saving it costs no more than decoding it."""
@@ -145,9 +164,6 @@ class _NestedCommand(NestedCall):
             (call, len(call._keys), len(call._undo_steps)) for call in draft.calls if isinstance(call, _NestedCommand)
         ]
 
-    def _ignores_budget(self) -> bool:
-        return self._draft.is_repeated
-
     def before_store(self, rows: TableDraft, key: bytes) -> None:
         if (rows, key) not in self._keys:
             self._undo_steps.append(functools.partial(rows.restore_key, key, rows.save_key(key)))
@@ -165,7 +181,7 @@ class _NestedCommand(NestedCall):
     def after_exception(self, error: BaseException) -> None:
         draft = self._draft
         if not self._is_complete:
-            draft.unsaved_failures.append(error)
+            self._budget.failures[self._number] = error
 
         self._objects.restore()
         for step in reversed(self._undo_steps):
@@ -201,7 +217,7 @@ class _NestedQuery(NestedCall):
             raise self._write_error("the alarms")
 
         changed = self._objects.changed()
-        is_in_budget = draft.saved_items[self._method] < _BUDGET_ITEMS + self._spent
+        is_in_budget = self._budget.spent[self._method] < _BUDGET_ITEMS + self._spent
         if changed and (is_in_budget or max(changed.values()) >= self._argument_count):
             self._check_not_in_rows(changed.keys())
 
@@ -211,7 +227,7 @@ class _NestedQuery(NestedCall):
         for rows in filter(draft.is_in_state, draft.tables.values()):
             for key, (value, *_) in rows.held.items():
                 objects = SavedContents()
-                draft.saved_items[self._method] += objects.add((value,))
+                self._budget.spent[self._method] += objects.add((value,))
                 if objects.has_any(changed):
                     raise self._error(
                         f"changed {rows.declared.where}{rows.table.label(key)}. Within a command, a query gets the "

@@ -13,7 +13,9 @@ from ..state.log_entries import AlarmChange, CancelAlarm
 
 #: Until a batch has added this much, the engine's flag decides alone. Reading the quota costs more than a small command.
 _UNCHECKED_GROWTH_BYTES: Final = 4096
-#: A command frees disk space if it removes more than its entry takes. This much is allowed for the names in the entry.
+#: On a short disk, an entry may have this many bytes for each that it frees, and the second number for its names.
+#: Otherwise updates that happen to save a byte would use up the reserve.
+_ENTRY_BYTES_PER_FREED_BYTE: Final = 32
 _ENTRY_SLACK_BYTES: Final = 1024
 _MIN_BATCH_BYTES: Final = 64 << 10
 
@@ -46,7 +48,7 @@ class BatchQuota:
         # An entry counts twice, for the log and for the snapshot. Even an update must leave the room for that snapshot,
         # or the log could never be compacted again.
         if self._disk is not None and 2 * entry_bytes > self._disk.for_growth:
-            frees_disk = growth < 0 and entry_bytes <= _ENTRY_SLACK_BYTES - growth
+            frees_disk = growth < 0 and entry_bytes <= _ENTRY_SLACK_BYTES - growth * _ENTRY_BYTES_PER_FREED_BYTE
             if not frees_disk:
                 return QuotaExceeded(f"the write was rejected, because {self._disk.reason}")
 

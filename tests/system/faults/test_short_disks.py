@@ -230,6 +230,10 @@ class Documents(Datastore):
             self.bodies[key] = os.urandom(VALUE_BYTES)
 
     @command
+    def shorten(self, key: int) -> None:
+        self.bodies[key] = self.bodies[key][VALUE_BYTES // 10 :]
+
+    @command
     def delete(self, first: int, count: int) -> None:
         for key in range(first, first + count):
             del self.bodies[key]
@@ -255,6 +259,7 @@ async def test_a_datastores_updates_leave_the_room_to_recover_from_a_short_disk(
         for count in [5] * 10 + [1] * 20:
             await is_saved(0, count)
 
+        await node.within(TIMEOUT).call(Documents.shorten, rows - 1)
         await node.within(TIMEOUT).call(Documents.delete, 0, rows // 2)
         await until(lambda: is_saved(0, 1))
 

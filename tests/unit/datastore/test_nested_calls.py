@@ -238,6 +238,27 @@ def test_a_command_runs_again_only_if_it_catches_the_error_of_a_call_beyond_the_
     assert desk.state.users[1].tags == ["b", "a", *["outer"] * is_caught]
 
 
+def test_a_second_run_saves_everything_only_for_the_calls_that_have_failed(desk, monkeypatch):
+    def add_tag(arguments):
+        users, number = arguments
+        users[1].tags.append("tag")
+        if number == 900:
+            raise Refused("no")
+
+    def outer(state):
+        bodies.append(outer)
+        for number in range(1000):
+            with suppress(Refused):
+                state.change(add_tag, (state.users, number))
+
+    items, add = [], SavedContents.add
+    monkeypatch.setattr(nested_calls, "_BUDGET_ITEMS", 1000)
+    monkeypatch.setattr(SavedContents, "add", lambda *arguments: items.append(add(*arguments)) or items[-1])
+    desk.run(outer)
+    assert len(desk.state.users[1].tags) == 2 + 999
+    assert sum(items) < 2 * 1000 * 110
+
+
 def test_a_method_looks_the_same_within_a_command(desk):
     def outer(state):
         return [state.look.__qualname__, state.look.__self__ is state, state.change == state.change]
