@@ -109,6 +109,19 @@ fn s27_a_requested_transfer_does_not_pass_on_a_stuck_call() {
 }
 
 #[test]
+fn s27_a_transfer_to_a_node_that_is_down_rejects_no_call() {
+    let mut world = cluster(3, 2 * SECOND);
+    world.perform(Act::Crash { node: 3, power: false, down: NEVER });
+    world.run_for(5 * SECOND);
+    let slow = propose_taking(&mut world, 1, 8 * SECOND, None);
+    world.run_for(SECOND);
+    let transfer = world.ask(1, Op::Other, Request::TransferLeader(Some(3)), DEADLINE).unwrap();
+
+    assert_logged(&mut world, slow);
+    world.outcome(transfer).unwrap_err();
+}
+
+#[test]
 fn s27_a_transfer_rejects_no_call_that_is_quick_or_ends_during_the_drain() {
     for (drain, time) in [(0, 800 * MILLI), (5 * SECOND, 3 * SECOND)] {
         let mut world = cluster(3, drain);

@@ -36,12 +36,16 @@ impl Core {
             self.serve_queue();
             self.finish_round();
         }
-        if self.transfers.is_drain_over(&self.local) && self.slow_command().is_some() {
+        if let Some(target) = self.transfers.overdue_target(&self.local)
+            && self.slow_command().is_some()
+        {
             // An optional handover can wait until the call ends or counts as hung.
             if !self.transfers.is_requested() {
                 return;
             }
-            self.reject_slow_call();
+            if self.peers.is_connected(target) {
+                self.reject_slow_call();
+            }
         }
         self.transfers.finish_drain(&self.local, &mut self.consensus, self.prepare.is_busy(&self.pipeline));
     }

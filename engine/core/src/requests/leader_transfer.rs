@@ -150,8 +150,9 @@ impl Transfers {
         self.cause == Cause::Request
     }
 
-    pub(crate) fn is_drain_over(&self, local: &Local) -> bool {
-        self.drain.is_some_and(|drain| drain.until <= local.now)
+    /// The target of a transfer whose drain has no time left.
+    pub(crate) fn overdue_target(&self, local: &Local) -> Option<NodeId> {
+        self.drain.filter(|drain| drain.until <= local.now).map(|drain| drain.target)
     }
 
     /// Has raft begin the transfer, unless the prepare step is busy and still has time.

@@ -112,7 +112,7 @@ impl fmt::Display for SlowCall {
                 write!(f, "{name} is slow, and all commands on node {node} wait for it; {ADVICE}")
             }
             SlowCallState::Stuck => {
-                write!(f, "{name} is stuck, and blocks node {node}; restart that node unless it recovers, and {ADVICE}")
+                write!(f, "{name} is stuck, and blocks node {node}; kill that node unless it recovers, and {ADVICE}")
             }
             SlowCallState::Ended(duration) => {
                 write!(f, "{name} has blocked node {node} for {:.1} s; {ADVICE}", *duration as f64 / 1e6)
