@@ -271,7 +271,7 @@ class TableBackedMapping[K, V](TableBacked, MutableMapping[K, V]):
         return self.declared
 
     def _key(self, key: Any) -> bytes:
-        declared = self._type
+        declared = self.declared or self._type  # the property only raises
         try:
             return declared.key.encode(key)
         except TypeError as error:

@@ -122,7 +122,8 @@ class Draft:
 
         others = []
         for rows in self.tables.values():
-            if self.is_in_state(rows):
+            belongs_to_state = self.is_in_state(rows) if self.has_assigned_fields else rows.field is not None
+            if belongs_to_state:
                 self._store_rows(rows)
             elif rows.field is None:
                 others.append(rows)
@@ -367,7 +368,8 @@ class Draft:
             size = self._memory.of_row(rows.declared, key, value, unchanged)
             rows.held[key] = value, unchanged, size, row
             self.mutable_bytes += size
-            self._check_memory(rows)
+            if self.mutable_bytes > self._memory.limit:
+                self._check_memory(rows)
         elif self.immutable_bytes < self._memory.limit * _IMMUTABLE_SHARE:
             size = self._memory.of_row(rows.declared, key, value, unchanged)
             rows.held[key] = value, unchanged, size, row

@@ -2,7 +2,6 @@
 
 import copy
 from collections.abc import Iterator, Sequence
-from operator import eq
 from threading import get_ident
 from typing import Any, Final, cast
 
@@ -27,8 +26,19 @@ class TableDraft(DraftRows):
     """While the draft is open, this takes the place of the table's own rows. Its observer is a draft of their indexes."""
 
     __slots__ = (
-        "_accepted_size", "assigned",
-"calls", "cleared", "committed", "declared", "field", "held", "memory", "previous", "table",
+        "_accepted_size",
+        "_has_rewritten",
+        "_latest_size",
+        "assigned",
+        "calls",
+        "cleared",
+        "committed",
+        "declared",
+        "field",
+        "held",
+        "memory",
+        "previous",
+        "table",
         "written",
     )  # fmt: skip
 
@@ -41,7 +51,8 @@ class TableDraft(DraftRows):
         self.field = field
         if committed.observer is not None:
             self.observer = cast("Any", committed.observer).drafted(DraftRows)
-        self._accepted_size = self._size_with_indexes()
+        #: The size with the indexes after the accepted commands, and as `growth` has last seen it.
+        self._accepted_size = self._latest_size = self.size + (0 if self.observer is None else self.observer.size)
 
         # The rest is about the running command.
         self.held: dict[bytes, HeldRow] = {}
@@ -53,14 +64,11 @@ class TableDraft(DraftRows):
         self.written: dict[bytes, bytes | None] = {}
         #: What the first `clear` has removed, with these two dicts of that moment.
         self.cleared: TableDraft | None = None
+        self._has_rewritten = False
         #: The nested calls that are running.
         self.calls = calls
         #: The bytes that the written rows need.
         self.memory = 0
-
-    def _size_with_indexes(self) -> float:
-        size: float = self.size if self.observer is None else self.size + self.observer.size
-        return size
 
     def open_indexes(self) -> None:
         """Only a table that is new, or a copy, lacks its indexes."""
@@ -98,6 +106,7 @@ class TableDraft(DraftRows):
     def _replace(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         if key in self.previous:
             self.memory += len(new or b"") - len(old or b"")
+            self._has_rewritten |= old != UNENCODED or new is None
         else:
             self.previous[key] = old
             self.memory += len(new or b"") + len(key) + _WRITTEN_KEY_BYTES
@@ -206,7 +215,7 @@ class TableDraft(DraftRows):
         rows = self.written
         if self.cleared is not None:
             rows = dict(self.scan())
-        elif any(map(eq, rows.values(), self.previous.values())):  # a row has been changed back
+        elif self._has_rewritten:  # it may have changed a row back
             rows = {key: row for key, row in rows.items() if row != self.previous[key]}
 
         if UNENCODED in rows.values():  # the command has caught an exception, such as `RecursionError`
@@ -216,20 +225,23 @@ class TableDraft(DraftRows):
         )
 
     def growth(self) -> float:
-        return self._size_with_indexes() - self._accepted_size
+        """It must be called before a command with changes is kept."""
+        self._latest_size = self.size if self.observer is None else self.size + self.observer.size
+        return self._latest_size - self._accepted_size
 
     def undo(self) -> None:
         if self.cleared is not None:
             self.bring_back(self.cleared)
         for key, row in self.previous.items():
             self.put(key, row)
+        self._latest_size = self._accepted_size
 
     def end_command(self) -> None:
         """Keeps the rows as they are."""
         if self.previous or self.cleared is not None:
-            self._accepted_size = self._size_with_indexes()
+            self._accepted_size = self._latest_size
             self.previous, self.written, self.cleared = {}, {}, None
-        self.memory = 0
+        self.memory, self._has_rewritten = 0, False
         self.held.clear()
         self.assigned.clear()
 

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
+from ..._context.moment import in_format
+from ..._formats import DATASTORE_FORMAT
 from ..._values.codec.result_encoder import ResultEncoder
 from ..._values.codec.row_codec import RowEncoder, unconstrained_decoder
 from ..._values.codec.validation import contents
@@ -27,6 +29,11 @@ class DatastoreRowEncoder(RowEncoder):
         self._has_open_enums = any(_has_own_missing(cls) for _, cls in kind.classes)
 
     def _convert(self, value: Any, state: Any) -> bytes:
+        if self._kind.times:  # a row always keeps its named zones
+            return in_format(DATASTORE_FORMAT, self._convert_row, value, state)
+        return self._convert_row(value, state)
+
+    def _convert_row(self, value: Any, state: Any) -> bytes:
         try:
             data = super()._convert(value, state)
         except _CONVERSION_ERRORS:

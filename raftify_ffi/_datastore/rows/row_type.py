@@ -11,9 +11,8 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from ..._classes.definition.layout import Layout
-from ..._context.moment import RUNNING, in_format, outside_transaction
+from ..._context.moment import RUNNING, outside_transaction
 from ..._errors import UNKNOWN_VALUE, Refused
-from ..._formats import DATASTORE_FORMAT
 from ..._tables.field import TableBackedMapping, TableType
 from ..._tables.index_markers import Index
 from ..._tables.typed import Table
@@ -67,8 +66,6 @@ class RowType(TableType):
             self.decode = functools.partial(_decode_with_defaults, self.decode, assign_defaults)
 
         self._encode = DatastoreRowEncoder(row).encode
-        if self.has_times:
-            self._encode = functools.partial(in_format, DATASTORE_FORMAT, self._encode)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RowType, (self.where, self._written, self._place), self.indexes and self.indexes.markers
