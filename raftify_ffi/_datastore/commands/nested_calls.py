@@ -5,11 +5,12 @@ call touches are saved, and whatever its arguments reach.
 
 Saving one large row in each step of a loop would take quadratic time. So each method has a budget for that, which grows
 with each call. A call beyond it saves only the rows that it decodes. If such a call of a command raises, and the outer
-command goes on, that runs again, and saves everything for that call.
+command catches that, the outer one runs again, and saves everything for that call.
 """
 
 import functools
 import sys
+from abc import abstractmethod
 from collections.abc import Callable, Container, Iterable
 from operator import is_not
 from typing import Any, Final, Protocol
@@ -45,7 +46,7 @@ class CallBudget:
         return self._calls, spent < _BUDGET_ITEMS or is_exempt
 
     def for_next_run(self) -> CallBudget:
-        """The calls of a second run may differ from those of the first. So a third one has no limit."""
+        """A second run may make other calls than the first. So a third one has no limit."""
         return CallBudget(range(sys.maxsize) if self._exempt else frozenset(self.failures))
 
 
@@ -113,7 +114,7 @@ class NestedCall:
         self._budget = draft.budget = draft.budget or CallBudget()
         self._number, self._is_complete = self._budget.begin_call(method)
         self._save(arguments)
-        #: The first of the saved objects are those of the arguments, and the others are certainly within rows.
+        #: This many of the saved objects come from the arguments. The later ones are certainly within rows.
         self._argument_count = len(self._objects)
         if self._objects.has_opaque_value:  # such as an iterator or a function, which may lead to any row
             self._save(item[0] for rows in draft.tables.values() for item in rows.held.values())
@@ -136,11 +137,11 @@ class NestedCall:
     def before_store(self, rows: TableDraft, key: bytes) -> None:
         """Called before a key gets another row or another held item, without a change that the command could see."""
 
-    def before_write(self, rows: TableDraft, key: bytes) -> None:
-        raise NotImplementedError
+    @abstractmethod
+    def before_write(self, rows: TableDraft, key: bytes) -> None: ...
 
-    def before_clear(self, rows: TableDraft) -> None:
-        raise NotImplementedError
+    @abstractmethod
+    def before_clear(self, rows: TableDraft) -> None: ...
 
     def after_clear(self, rows: TableDraft, removed: TableDraft) -> None:
         pass
@@ -148,8 +149,8 @@ class NestedCall:
     def after_return(self) -> None:
         pass
 
-    def after_exception(self, error: BaseException) -> None:
-        raise NotImplementedError
+    @abstractmethod
+    def after_exception(self, error: BaseException) -> None: ...
 
 
 class _NestedCommand(NestedCall):

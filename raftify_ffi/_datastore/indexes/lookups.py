@@ -16,7 +16,7 @@ from .unique import existing_duplicates
 
 
 class TableIndexView(IndexView[Any, Any]):
-    """It keeps no index, because a command's lookups use those of its draft."""
+    """It keeps no index, because a command's lookups use the draft's indexes."""
 
     __slots__ = ("_definition", "_fields", "_has_attributes", "_table")
 
