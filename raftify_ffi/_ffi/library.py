@@ -47,7 +47,8 @@ def _load() -> tuple[Any, Any]:
         raise ImportError(f"raftify_ffi/_native.py is missing: {remedy}") from error
     path = library_path()
     try:
-        library = native.ffi.dlopen(str(path))
+        # At exit, cffi may close the library before the last object that one of its functions must free.
+        library = native.ffi.dlopen(str(path), os.RTLD_NOW | os.RTLD_NODELETE)
     except OSError as error:
         raise ImportError(f"{path}: cannot load the library ({error}); {remedy}") from error
     check_library(native.ffi, library, path)

@@ -180,6 +180,17 @@ with start(NextDesk()) as raft:
 """
 
 
+def test_an_object_can_be_freed_after_the_interpreter_has_closed_the_library(tmp_path):
+    program = """
+        from raftify_ffi._ffi.library import ffi, lib
+        config = ffi.gc(lib.raftify_config_new(), lib.raftify_config_free)
+        ffi.dlclose(lib)
+        del config
+        print("freed")
+    """
+    assert output_of(program, tmp_path).strip() == "freed"
+
+
 @pytest.mark.parametrize("migration", ["", MIGRATION], ids=["restart", "migration"])
 def test_the_node_of_a_datastore_loads_nothing_of_deterministic_classes(migration, tmp_path):
     modules, _ = loaded_by(DATASTORES + migration, tmp_path)
