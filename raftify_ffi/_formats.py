@@ -15,7 +15,7 @@ from typing import Final
 #: The newest format that changed `SqliteStore`, and the one that it requests.
 SQL_FORMAT: Final = 3
 #: The newest format that this release supports, and the one that every class requests.
-NEWEST_FORMAT: Final = 9
+NEWEST_FORMAT: Final = 10
 #: The format of a thread that may be working for a command, but cannot know that command's format. Old entries replay by
 #: it, so never change it.
 APPLICATION_THREAD_FORMAT: Final = 8

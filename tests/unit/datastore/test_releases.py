@@ -69,7 +69,7 @@ async def test_the_stored_formats_are_as_documented():
 
     head, (tag, schema), *rest = rows_of(await snapshot_of(pair.follower))
     facts = {"class": "Desk", "version": 1, "index": 2, "time": 102_000_000, "strict": True}
-    assert head == ["raftify", 9, {**facts, "fields": {}, "commands": {}, "datastore": True}]
+    assert head == ["raftify", 10, {**facts, "fields": {}, "commands": {}, "datastore": True}]
     assert rest == [["field", "signups", b"\0"], ["clock", 0.0, 0, 0.0, 0.0], ["rows", "users", {b"ann": row}], None]
 
     color = [{"kind": "None"}, {"kind": "values", "values": [1, 2], "names": {"BLUE": 2, "RED": 1}}]

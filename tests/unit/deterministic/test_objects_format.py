@@ -88,7 +88,7 @@ async def test_a_directory_shows_calls_by_their_names(
 def test_a_first_state_of_a_later_release_stops_a_node_that_does_not_know_it() -> None:
     machine = DeterministicMachine(Count())
     with pytest.raises(
-        FormatTooNew, match=r"format 10; this release supports up to 9\); upgrade raftify_ffi"
+        FormatTooNew, match=r"format 11; this release supports up to 10\); upgrade raftify_ffi"
     ) as caught:
-        machine.apply(rows(["raftify", 10, {"version": 2}]), Applied(1, 1, 1.0))
+        machine.apply(rows(["raftify", 11, {"version": 2}]), Applied(1, 1, 1.0))
     assert is_node_fault(caught.value)
