@@ -1,7 +1,8 @@
 """The caller's side of a query to a `Replicated` class. Queries are encoded for the last known active version."""
 
 from collections.abc import Callable
-from typing import Any
+from functools import cached_property, lru_cache
+from typing import Any, Final
 
 import msgspec
 
@@ -17,6 +18,7 @@ from .._model.call_format import expecting
 from .._model.store import command_bytes
 from .._model.watch import Plain, Question
 from .calls import Path, beginning_of, check_migrated_arguments
+from .routes import oldest_encoding
 
 
 def question_of(
@@ -45,75 +47,103 @@ def question_of(
     return Plain(command_bytes(what))
 
 
-class Called:
-    """A query of a class with its arguments."""
+class _QueryRoute:
+    """What the calls of one query have in common while the caller assumes one active version."""
 
-    def __init__(
-        self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], versions: dict[str, int]
-    ) -> None:
+    def __init__(self, method: Query[Any, Any, Any], version: int | None) -> None:
+        """Without `version`, it assumes the newest one."""
         signature_of(method)  # raises for a method outside of a class
         assert method.owner is not None
-        self._method = method
-        self._name = method.__name__
-        self._since = method.since or 1
-        self._arguments = arguments
-        self._named = named
-        self._interfaces = versions_of(method.owner)
-        self._newest = interface_of(method.owner)
-        self._versions = versions
-        #: The last known active version.
-        self._version = versions.get(self._newest.name, self._newest.version)
-        if not self._can_read(self._version):
-            self._version = self._newest.version
-        try:
-            self.write()  # raises for invalid arguments before anything is sent
-        except Refused:
-            self._version = self._newest.version  # it may have been activated since
-            self.write()
+        newest = interface_of(method.owner)
+        self.method = method
+        self.class_name = newest.name
+        self.version = newest.version if version is None else version
+        self._is_outdated = self.version > newest.version
 
-    def _can_read(self, version: int) -> bool:
-        """Returns whether the result in that version can be trusted. Records that are encoded by position do not show
-        what a later version has changed.
+        # If this process does not know the version, the query is assumed to be unchanged: the node validates the
+        # arguments, and `read` validates the result.
+        self._interface = versions_of(method.owner).get(self.version, newest)
+        name = method.__name__
+        there = getattr(self._interface.cls, name, None)
+        self._signature = signature_of(there if isinstance(there, Query) else getattr(newest.cls, name))
+
+        oldest = max(self.version, method.since or 1)
+        self._prefix, self._write = oldest_encoding(self._signature.declared, newest.name, oldest, name, None)
+        # Within one version, a decoder that converts results checks for renames itself.
+        self._checks_renames = self._is_outdated or not rules_of(self._interface.cls).converts_calls
+
+    @cached_property
+    def is_readable(self) -> bool:
+        """Whether the result can be trusted. Records that are encoded by position do not show what a later version has
+        changed.
         """
-        if version <= self._newest.version:
+        if not self._is_outdated:
             return True
-        classes = [cls for _, cls in signature_of(self._method).result_kind.classes]
+        classes = [cls for _, cls in signature_of(self.method).result_kind.classes]
         return not any(
             issubclass(cls, tuple) or (issubclass(cls, msgspec.Struct) and cls.__struct_config__.array_like)
             for cls in classes
         )
 
-    def _signature(self) -> Signature:
-        """Returns the signature in that version. If this process does not know the version, the query is assumed to be
-        unchanged: the node validates the arguments, and `read` validates the result.
-        """
-        interface = self._interfaces.get(self._version, self._newest)
-        there = getattr(interface.cls, self._name, None)
-        return signature_of(there if isinstance(there, Query) else getattr(self._newest.cls, self._name))
+    @cached_property
+    def _decode(self) -> Callable[[bytes], Any]:
+        return result_reader(self.method, self._signature, self.version)
 
-    def write(self) -> bytes:
-        oldest = max(self._version, self._since)
+    def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         try:
-            version, written = self._signature().write_oldest(self._arguments, self._named, oldest)
+            return self._prefix + self._write(arguments, named)
         except InvalidArgument as error:
-            check_migrated_arguments(error, self._method, self._interfaces.get(self._version, self._newest))
+            check_migrated_arguments(error, self.method, self._interface)
             raise
-        return self._newest.beginning(self._name, version) + written
 
     def read(self, answer: bytes) -> Any:
-        signature = self._signature()
-        decode = result_reader(self._method, signature, self._version)
-        is_outdated = self._version > self._newest.version
-        # Within one version, a decoder that converts results checks for renames itself.
-        rules = rules_of(self._interfaces.get(self._version, self._newest).cls)
-        checks_renames = is_outdated or not rules.converts_calls
-        return _read(signature, decode, answer, checks_renames=checks_renames, is_outdated=is_outdated)
+        return _read(
+            self._signature, self._decode, answer, checks_renames=self._checks_renames, is_outdated=self._is_outdated
+        )
+
+
+_route_of: Final = lru_cache(maxsize=1024)(_QueryRoute)
+
+
+class Called:
+    """A query of a class with its arguments. They are encoded once, unless another version turns out to be active."""
+
+    __slots__ = ("_arguments", "_data", "_named", "_route", "_versions")
+
+    def __init__(
+        self, method: Query[Any, Any, Any], arguments: tuple[Any, ...], named: dict[str, Any], versions: dict[str, int]
+    ) -> None:
+        self._arguments = arguments
+        self._named = named
+        self._versions = versions
+
+        self._route = newest = _route_of(method, None)
+        version = versions.get(newest.class_name)
+        if version is not None and (known := _route_of(method, version)).is_readable:
+            self._route = known
+
+        # This raises for invalid arguments before anything is sent.
+        try:
+            self._data = self._route.write(arguments, named)
+        except Refused:
+            self._route = newest  # it may have been activated since
+            self._data = newest.write(arguments, named)
+
+    def write(self) -> bytes:
+        if not self._data:
+            self._data = self._route.write(self._arguments, self._named)
+        return self._data
+
+    def read(self, answer: bytes) -> Any:
+        return self._route.read(answer)
 
     def asks_again(self, error: Refused) -> bool:
         if error.code == "raftify.version" and isinstance(error.data, dict):
             in_force = error.data.get("version")
-            if type(in_force) is int and in_force != self._version and self._can_read(in_force):
-                self._versions[self._newest.name] = self._version = in_force
+            is_other = type(in_force) is int and in_force != self._route.version
+            if is_other and (route := _route_of(self._route.method, in_force)).is_readable:
+                self._versions[route.class_name] = route.version
+                self._route, self._data = route, b""
                 return True
         return error.code == "raftify.no_state"
 

@@ -15,6 +15,8 @@ from .calls import Path
 
 #: The routes of recent commands, by method, or by method and encoded path. Clients that 0.2.0 pickled name this class.
 Routes = Recent
+#: Encodes positional and named arguments.
+type Write = Callable[[tuple[Any, ...], dict[str, Any]], bytes]
 
 
 def call_prefix(cls: str, version: int, name: str, path: Path | None) -> bytes:
@@ -32,7 +34,7 @@ class Route:
     interface: Interface | None
     prefix: bytes
     #: Raises `InvalidArgument` for invalid arguments.
-    write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
+    write: Write
     suffix: bytes
     result: Callable[[bytes], Any]
 
@@ -52,17 +54,21 @@ def guessed_route(
 ) -> Route:
     """Returns a route for a client, which cannot be sure of the active version. Each call names the oldest version
     that can express it, from `version` on."""
-    declared, suffix = signature.declared, suffix_of(path)
-    result = result_reader(method, declared, version)
+    declared = signature.declared
+    prefix, write = oldest_encoding(declared, cls, version, method.name, path)
+    return Route(method, path, interface, prefix, write, suffix_of(path), result_reader(method, declared, version))
+
+
+def oldest_encoding(declared: Signature, cls: str, version: int, name: str, path: Path | None) -> tuple[bytes, Write]:
+    """Returns a `prefix` and a `write` as in `Route`, for the oldest version that can express each call."""
     if not (declared.additions or declared.added_values):
-        prefix = call_prefix(cls, version, method.name, path)
-        return Route(method, path, interface, prefix, declared.write, suffix, result)
+        return call_prefix(cls, version, name, path), declared.write
 
     def write(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         oldest, written = declared.write_oldest(arguments, named, version)
-        return call_prefix(cls, oldest, method.name, path) + written
+        return call_prefix(cls, oldest, name, path) + written
 
-    return Route(method, path, interface, b"", write, suffix, result)
+    return b"", write
 
 
 def root_route(method: Method[Any, Any, Any], interface: Interface) -> Route:

@@ -21,7 +21,7 @@ from .._classes.definition.replicated import interface_of, signature_of, version
 from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
 from .._ffi.timeouts import Timeout
 from .._model.credentials import Credentials
-from .._model.watch import Plain
+from .._model.watch import Plain, Question, answer_to
 from .repeat import Repeat, Repeater, Schedule
 
 #: The delay before a retry while the cluster is being bootstrapped.
@@ -57,11 +57,12 @@ class RemoteCaller(Caller):
         timeout: Timeout,
         path: Path | None,
     ) -> T:
+        question: Question[T] = question_of(method, arguments, named, self.versions, path)
         try:
-            result: T = await self.answer(question_of(method, arguments, named, self.versions, path), timeout)
+            answer = await answer_to(self.ask, question, None, self.limit(timeout))
         except RaftTimeout as error:
             raise late_query(error, method) from None
-        return result
+        return question.read(answer.data)
 
     async def _first_route(
         self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout

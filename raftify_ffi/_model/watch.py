@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from .._errors import Closed, RaftError, Refused
 from .._ffi.event_queue import Answer
 from .._ffi.logs import raft_log
-from .._ffi.timeouts import Timeout
+from .._ffi.timeouts import Timeout, remaining
 from .._util.backoff import Backoff
 from .wrong_cluster import check_cluster_kind
 
@@ -55,8 +55,8 @@ class Plain:
 async def answer_to[T](ask: Ask, question: Question[T], known: Answer | None, limit: float | None) -> Answer:
     """Retries a query until it has a result, or until `limit` seconds have passed."""
     begun = time.monotonic()
+    left = limit
     while True:
-        left = None if limit is None else max(0.0, begun + limit - time.monotonic())
         query = question.write()
         try:
             return await ask(query, known, left)
@@ -66,6 +66,7 @@ async def answer_to[T](ask: Ask, question: Question[T], known: Answer | None, li
                 raise
             if error.retryable:
                 await asyncio.sleep(_BACKOFF.first)  # the cluster is being bootstrapped
+        left = remaining(limit, begun)
 
 
 class Watch[T](AsyncIterator[T]):
