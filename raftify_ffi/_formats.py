@@ -74,6 +74,8 @@ LINEAR_PATTERN_FORMAT: Final = 9
 SHORT_BOUND_FORMAT: Final = 9
 #: A class may be a datastore. The head of its state names at least this format.
 DATASTORE_FORMAT: Final = 9
+#: In `upgrade`, the bounds of an index exclude what they cannot be compared with, and its prefix may be text.
+COMPARED_BOUND_FORMAT: Final = 10
 
 # ---- alarms ----------------------------------------------------------------------------------------------------------
 

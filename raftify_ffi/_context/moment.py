@@ -178,6 +178,11 @@ def running_format() -> int:
     return command_format() or NEWEST_FORMAT
 
 
+def replays_format_before(format: int) -> bool:
+    """Whether this thread runs a logged command or activation that is older than this library format."""
+    return 0 < RUNNING.format < format
+
+
 def may_work_for_command() -> bool:
     """Whether a command may have passed work to this thread, as it does to the threads or processes of a pool.
 

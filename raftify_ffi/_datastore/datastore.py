@@ -7,7 +7,7 @@ from .._classes.definition.replicated import Replicated, layout_of, set_declared
 from .._classes.definition.transactions import Transactions
 from .._context.moment import RESERVED_ATTRIBUTE, RUNNING, MomentAlone, in_format
 from .._errors import InvalidArgument
-from .._formats import DATASTORE_FORMAT
+from .._formats import DATASTORE_FORMAT, NEWEST_FORMAT
 from .releases.retired import checked_entries
 from .rules import DatastoreRules
 lazy from .commands.transactions import datastore_transactions
@@ -72,8 +72,9 @@ class Datastore(Replicated, atomic=True):
         super().__init_subclass__(**keywords)
 
     def __raftify_call__(self, function: Callable[..., Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        """No datastore has run in an older format, so a direct call behaves the same on every thread."""
-        return in_format(DATASTORE_FORMAT, super().__raftify_call__, function, arguments, named)
+        """A direct call behaves the same on every thread. Only within a logged command does it have that one's format."""
+        format = RUNNING.format if RUNNING.format >= DATASTORE_FORMAT else NEWEST_FORMAT
+        return in_format(format, super().__raftify_call__, function, arguments, named)
 
     def __raftify_transactions__(self) -> Transactions:
         return datastore_transactions(type(self).__name__, layout_of(type(self)))

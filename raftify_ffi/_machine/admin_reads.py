@@ -25,7 +25,6 @@ from .._classes.definition.interface import Interface
 from .._classes.definition.signature import wrong_call
 from .._errors import Refused
 from .._formats import ADMIN_PREFIX
-from .._tables.byte_table import end_of_prefix
 from .._tables.index_markers import quoted
 from .admin_source import Source, StoredIndex, StoredTable
 from .base import Machine
@@ -93,26 +92,23 @@ def _page(found: Iterator[_Found], limit: int) -> Page:
     return Page(rows, None)
 
 
-def _remaining(call: PagedCall, lows: list[bytes], highs: list[bytes | None]) -> tuple[bytes, bytes | None]:
-    """Returns the range of positions that is within all these bounds, and follows the cursor."""
-    if call.cursor is not None and call.reverse:
-        highs = [*highs, call.cursor]
-    elif call.cursor is not None:
-        lows = [*lows, call.cursor + b"\0"]
-    return max(lows), min((high for high in highs if high is not None), default=None)
+def _remaining(call: PagedCall, low: bytes, high: bytes | None) -> tuple[bytes, bytes | None]:
+    """Returns the part of a range of positions that follows the cursor."""
+    if call.cursor is None:
+        return low, high
+    if call.reverse:
+        return low, call.cursor if high is None else min(high, call.cursor)
+    return max(low, call.cursor + b"\0"), high
 
 
 def _scan_rows(table: StoredTable, call: ScanRows) -> Iterator[_Found]:
-    low, high = _remaining(call, [call.low], [call.high])
+    low, high = _remaining(call, call.low, call.high)
     return ((key, key, table.completed(row)) for key, row in table.rows.scan(low, high, call.reverse))
 
 
 def _scan_index(where: str, table: StoredTable, call: ScanIndex) -> Iterator[_Found]:
     index = _index_of(where, table, tuple(call.fields))
-    start, stop, prefix = (index.encode_bound(where, bound) for bound in (call.start, call.stop, call.prefix))
-    low, high = _remaining(call, [start, prefix], [stop or None, end_of_prefix(prefix)])
-
-    for entry, key in index.scan(low, high, call.reverse):
+    for entry, key in index.scan(where, call, *_remaining(call, b"", None)):
         row = table.rows.get(key)
         assert row is not None
         yield entry, key, row

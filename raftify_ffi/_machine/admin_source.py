@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple, Protocol
 
-from .._classes.admin_calls import FieldInfo, ListedKind
+from .._classes.admin_calls import FieldInfo, ListedKind, ScanIndex
 from .._errors import Refused
 from .._tables.byte_table import ByteTable
 
@@ -16,11 +16,11 @@ class StoredIndex(Protocol):
     def failure(self) -> str | None:
         """Why the index lacks some rows, if it does."""
 
-    def encode_bound(self, where: str, values: tuple[bytes, ...]) -> bytes:
-        """Returns the position of these encoded values. Raises `Refused` if they do not fit the fields."""
+    def scan(self, where: str, call: ScanIndex, low: bytes, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the position and the key of each row that the call selects, within this range of positions.
 
-    def scan(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Yields the position and the key of each row."""
+        Raises `Refused` if its bounds do not fit the fields.
+        """
 
 
 class StoredTable(NamedTuple):

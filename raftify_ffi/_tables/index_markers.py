@@ -14,7 +14,8 @@ class Index:
     A field can have any type that a key can have, or be a `float` or a `Decimal`. It may also be `None`.
 
     Args:
-        fields: The names of the fields, in the order in which they sort the rows.
+        fields: The names of the fields, in the order in which they sort the rows. A name such as `"address.city"` is
+            the field of a nested record.
 
     Example:
         ```python

@@ -4,12 +4,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from typing import Any, Protocol
 
+type Prefix = tuple[Any, ...] | str | bytes | None
+
 
 class IndexView[K, V](ABC):
     """The rows of a table in the order of an index, as `Table.by` returns them. Rows with equal values sort by key.
 
-    `None` sorts first, and NaN and naive datetimes last. In a command, a lookup sees the command's own changes, and returns
-    the same objects as the table does.
+    `None` sorts first and NaN last, but `start` and `stop` exclude both. They raise `TypeError` instead of comparing a naive
+    datetime with an aware one. In a command, a lookup sees the command's own changes, and returns the same objects as the
+    table does.
     """
 
     __slots__ = ()
@@ -31,7 +34,7 @@ class IndexView[K, V](ABC):
         start: Any = None,
         stop: Any = None,
         *,
-        prefix: tuple[Any, ...] | None = None,
+        prefix: Prefix = None,
         reverse: bool = False,
         after: tuple[Any, ...] | None = None,
     ) -> Iterator[tuple[K, V]]:
@@ -44,7 +47,8 @@ class IndexView[K, V](ABC):
             start: The lowest values to include, also in reverse. This is a tuple for the first fields of the index, or
                 just the value of the first one.
             stop: The lowest values to exclude, in the same form.
-            prefix: Includes only the rows whose first fields equal the items of this tuple.
+            prefix: Includes only the rows whose first fields equal the items of this tuple, or whose first field
+                starts with this string or bytes.
             reverse: Starts at the highest values.
             after: A row's value for each field of the index, and then its key. Includes only the rows that follow it in the
                 direction of the scan. It need not exist.
@@ -64,14 +68,14 @@ class IndexView[K, V](ABC):
         start: Any = None,
         stop: Any = None,
         *,
-        prefix: tuple[Any, ...] | None = None,
+        prefix: Prefix = None,
         reverse: bool = False,
         after: tuple[Any, ...] | None = None,
     ) -> Iterator[K]:
         """Like `scan`, but yields only the keys of the rows. It decodes no rows, so a command holds none."""
 
     @abstractmethod
-    def count(self, start: Any = None, stop: Any = None, *, prefix: tuple[Any, ...] | None = None) -> int:
+    def count(self, start: Any = None, stop: Any = None, *, prefix: Prefix = None) -> int:
         """Returns the number of rows that `scan` would yield. It decodes neither rows nor keys."""
 
 

@@ -1,23 +1,24 @@
 """Presents a datastore's contents to admins."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from ..._classes.admin_calls import FieldInfo, IndexInfo, ListedKind
+from ..._classes.admin_calls import FieldInfo, IndexInfo, ListedKind, ScanIndex
 from ..._classes.definition.interface import Interface
 from ..._classes.definition.signature import wrong_call
 from ..._machine.admin_source import MAX_FIELD_BYTES, StoredTable, field_too_large
 from ..._tables.index_markers import quoted
 from ..._values.types.stored_types import NONE, Member
+from ..indexes.bounds import Bounds, intersection, scan_ranges
 from ..indexes.index_entries import IndexEntries, TableIndexes
-from ..indexes.sort_keys import ENCODED_NONE
+from ..indexes.sort_keys import ENCODED_NONE, ValueCodec, scalars_of
 from ..releases.merging import as_recorded
 from ..releases.retired import with_class_names
 from ..rows.row_type import RowType
 from ..state.binding import Binding
-from ..state.schema import flattened, members_of, own_schema
+from ..state.schema import own_schema
 from .schema_check import InvalidValue, ValueCheck
 
 
@@ -52,11 +53,11 @@ class DatastoreSource:
     def _indexes(self, name: str) -> dict[tuple[str, ...], _Index]:
         table = self._binding.table(name)
         rows, declared = table._data, table.declared
-        if not (isinstance(declared, RowType) and isinstance(rows.observer, TableIndexes)):
+        if not (isinstance(declared, RowType) and declared.indexes and isinstance(rows.observer, TableIndexes)):
             return {}
 
         return {
-            fields: _Index(entries, [_field_type(declared, one) for one in fields])
+            fields: _Index(entries, [declared.indexes.type_of(one) for one in fields])
             for fields, entries in rows.observer.by_fields.items()
         }
 
@@ -77,31 +78,35 @@ class _Index(NamedTuple):
         failures = self.entries.failures
         return str(failures[min(failures)]) if failures else None
 
-    def scan(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
-        return self.entries.scan(low, high, reverse)
+    def scan(self, where: str, call: ScanIndex, low: bytes, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        start, stop, prefix = (self._scalars(where, bound) for bound in (call.start, call.stop, call.prefix))
+        bounds = Bounds(start, stop, b"".join(prefix))
+        if bounds.key_with_other_time(self.entries) is not None:
+            raise wrong_call(
+                f"a bound cannot be compared with some rows of {where}, because only one of their times has a time "
+                "zone; write the bound as those rows have it"
+            )
+        return scan_ranges(self.entries, bounds.comparable(intersection(bounds.span(), (low, high))), call.reverse)
 
-    def encode_bound(self, where: str, values: tuple[bytes, ...]) -> bytes:
+    def _scalars(self, where: str, values: tuple[bytes, ...]) -> list[bytes]:
         fields, reader = self.entries.definition.fields, self.entries.definition.reader
         if len(values) > len(fields):
             raise wrong_call(f"a bound has {len(values)} values, but the index of {where} has only {quoted(fields)}")
 
-        encoded = b""
+        scalars = []
         for name, members, codec, value in zip(fields, self.types, reader.codecs, values):
             try:
                 stored = msgpack.decode(ValueCheck(f"a bound for {name}", _with_none(members)).checked(value))
             except InvalidValue as error:
                 raise wrong_call(str(error)) from None
-            encoded += ENCODED_NONE if stored is None else codec.encode_stored(stored)
-        return encoded
+            scalars += scalars_of(codec, stored, _encode_stored)
+        return scalars
+
+
+def _encode_stored(codec: ValueCodec, value: Any) -> bytes:
+    return ENCODED_NONE if value is None else codec.encode_stored(value)
 
 
 def _with_none(members: list[Member]) -> list[Member]:
     """An index has None for a row that is None or lacks the field."""
     return members if Member(NONE) in members else [*members, Member(NONE)]
-
-
-def _field_type(declared: RowType, name: str) -> list[Member]:
-    """Returns the types that a field has in any record of a row."""
-    fields = [field for record in flattened(declared.row.info) for field in getattr(record, "fields", ())]
-    members = [member for field in fields if field.name == name for member in members_of(field.type)]
-    return [member for number, member in enumerate(members) if member not in members[:number]]

@@ -11,12 +11,15 @@ from operator import attrgetter, is_not, itemgetter
 from typing import Any, Final, Protocol
 
 from .index_entries import IndexDefinition
-from .row_reader import ROW_ERRORS
+from .row_reader import ROW_ERRORS, FieldPath
 
 #: Differs from the value of every field.
 _UNSEEN: Final = object()
 #: A field accepts these in place of a tuple or bytes. They can change in place, so each lookup stores their row.
 _MUTABLE_TYPES: Final = (list, bytearray)
+
+#: Returns an indexed field of a row's object.
+type Getter = Callable[[Any], Any]
 
 
 class RowHolder(Protocol):
@@ -32,12 +35,10 @@ class RowHolder(Protocol):
 class HeldRows:
     """Watches the fields of one index, in the mutable rows that a transaction holds of one table."""
 
-    def __init__(self, writes: RowHolder, definition: IndexDefinition, has_attributes: bool) -> None:
+    def __init__(self, writes: RowHolder, definition: IndexDefinition, getters: list[Getter]) -> None:
         self._writes = writes
         self._reader = definition.reader
-        self._getters: list[Callable[[Any], Any]] = [
-            attrgetter(name) if has_attributes else partial(_item_or_attribute, name) for name in definition.fields
-        ]
+        self._getters = getters
 
         #: What the previous lookup has seen, in the order of `held`: its items, their rows, and the values of each field.
         #: An item is replaced whenever its row is stored.
@@ -102,5 +103,12 @@ class HeldRows:
         self._columns = [list(map([*column, _UNSEEN].__getitem__, positions)) for column in self._columns]
 
 
-def _item_or_attribute(name: str, row: Any) -> Any:
-    return row.get(name) if isinstance(row, dict) else getattr(row, name, None)
+def getter_for(path: FieldPath, has_attributes: bool) -> Getter:
+    """`has_attributes` says that the fields of every row are attributes."""
+    return attrgetter(*path) if has_attributes and len(path) == 1 else partial(_value_at, path)
+
+
+def _value_at(path: FieldPath, value: Any) -> Any:
+    for name in path:
+        value = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
+    return value

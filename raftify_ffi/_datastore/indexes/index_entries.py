@@ -221,9 +221,9 @@ class TableIndexes:
         return total
 
     def with_duplicates(self) -> list[IndexEntries]:
-        """Returns the unique indexes that have duplicates."""
+        """Returns the unique indexes that have duplicates, or may have some among the rows that they lack."""
         self.flush()
-        return [index for index in self._indexes if index.duplicates]
+        return [index for index in self._indexes if index.duplicates or (index.failures and index.definition.is_unique)]
 
 
 def _combined(writes: list[_Write]) -> list[_Write]:

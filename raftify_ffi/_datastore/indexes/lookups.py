@@ -5,26 +5,28 @@ from typing import Any
 
 from msgspec import UNSET
 
-from ..._context.moment import RUNNING
-from ..._tables.byte_table import end_of_prefix
+from ..._context.moment import RUNNING, replays_format_before
+from ..._formats import COMPARED_BOUND_FORMAT
 from ..._tables.index_markers import quoted
-from ..._tables.index_view import IndexView
+from ..._tables.index_view import IndexView, Prefix
 from ..._tables.typed import Table
-from .held_rows import HeldRows
+from .bounds import Bounds, Range, intersection, scan_ranges
+from .held_rows import Getter, HeldRows
 from .index_entries import IndexDefinition, IndexEntries, TableIndexes
+from .sort_keys import ValueCodec, scalars_of
 from .unique import existing_duplicates
 
 
 class TableIndexView(IndexView[Any, Any]):
     """It keeps no index, because a command's lookups use the draft's indexes."""
 
-    __slots__ = ("_definition", "_fields", "_has_attributes", "_table")
+    __slots__ = ("_definition", "_fields", "_getters", "_table")
 
-    def __init__(self, table: Table[Any, Any], definition: IndexDefinition, has_attributes: bool) -> None:
+    def __init__(self, table: Table[Any, Any], definition: IndexDefinition, getters: list[Getter]) -> None:
         self._table = table
         self._definition = definition
         self._fields = definition.fields
-        self._has_attributes = has_attributes
+        self._getters = getters
 
     def __repr__(self) -> str:
         return f"{self._table._type.where}.by({quoted(self._fields)})"
@@ -52,58 +54,70 @@ class TableIndexView(IndexView[Any, Any]):
         start: Any = None,
         stop: Any = None,
         *,
-        prefix: tuple[Any, ...] | None = None,
+        prefix: Prefix = None,
         reverse: bool = False,
         after: tuple[Any, ...] | None = None,
     ) -> Iterator[tuple[Any, Any]]:
         decode_key = self._table._type.key.decode
-        low, high = self._range(start, stop, prefix, reverse, after)
-        return ((decode_key(key), self._row(key)) for key in self._keys(low, high, reverse))
+        bounds = self._bounds(start, stop, prefix)
+        keys = self._keys(bounds, self._range(bounds, reverse, after), reverse)
+        return ((decode_key(key), self._row(key)) for key in keys)
 
     def scan_keys(
         self,
         start: Any = None,
         stop: Any = None,
         *,
-        prefix: tuple[Any, ...] | None = None,
+        prefix: Prefix = None,
         reverse: bool = False,
         after: tuple[Any, ...] | None = None,
     ) -> Iterator[Any]:
         decode_key = self._table._type.key.decode
-        low, high = self._range(start, stop, prefix, reverse, after)
-        return (decode_key(key) for key in self._keys(low, high, reverse))
+        bounds = self._bounds(start, stop, prefix)
+        keys = self._keys(bounds, self._range(bounds, reverse, after), reverse)
+        return (decode_key(key) for key in keys)
 
-    def count(self, start: Any = None, stop: Any = None, *, prefix: tuple[Any, ...] | None = None) -> int:
-        low, high = self._range(start, stop, prefix)
-        return self._complete_index().entries.count(low, high)
+    def count(self, start: Any = None, stop: Any = None, *, prefix: Prefix = None) -> int:
+        bounds = self._bounds(start, stop, prefix)
+        index = self._complete_index()
+        return sum(index.entries.count(low, high) for low, high in self._comparable(index, bounds, bounds.span()))
 
     # ---- arguments ---------------------------------------------------------------------------------------------------
 
-    def _range(
-        self, start: Any, stop: Any, prefix: Any, reverse: bool = False, after: Any = None
-    ) -> tuple[bytes, bytes | None]:
-        """Returns the lowest entry to include, and the lowest to exclude."""
-        lows = [b"" if start is None else self._bound("start", start)]
-        highs = [None if stop is None else self._bound("stop", stop)]
+    def _bounds(self, start: Any, stop: Any, prefix: Any) -> Bounds:
+        return Bounds(self._bound("start", start), self._bound("stop", stop), self._prefix(prefix))
 
-        if prefix is not None:
-            if not isinstance(prefix, tuple):
-                raise TypeError(
-                    f"invalid prefix for {self!r}: expected a tuple of whole values, got {type(prefix).__name__}; "
-                    "write prefix=(value,), or use start and stop"
-                )
-            first = self._encode("prefix", prefix)
-            lows.append(first)
-            highs.append(end_of_prefix(first))
+    def _bound(self, what: str, bound: Any) -> list[bytes]:
+        if bound is None:
+            return []
+        return self._scalars(what, bound if isinstance(bound, tuple) else (bound,))
 
-        if after is not None and reverse:
-            highs.append(self._entry(after))
-        elif after is not None:
-            lows.append(self._entry(after) + b"\0")
-        return max(lows), min((high for high in highs if high is not None), default=None)
+    def _prefix(self, prefix: Any) -> bytes:
+        if prefix is None:
+            return b""
+        if isinstance(prefix, tuple):
+            return self._encode("prefix", prefix)
 
-    def _bound(self, what: str, bound: Any) -> bytes:
-        return self._encode(what, bound if isinstance(bound, tuple) else (bound,))
+        encode_prefix = self._definition.reader.codecs[0].encode_prefix
+        if (
+            encode_prefix is None
+            or not isinstance(prefix, (str, bytes))
+            or replays_format_before(COMPARED_BOUND_FORMAT)
+        ):
+            raise TypeError(
+                f"invalid prefix for {self!r}: expected a tuple of whole values, got {type(prefix).__name__}; "
+                "write prefix=(value,), or use start and stop"
+            )
+        try:
+            return encode_prefix(prefix)
+        except TypeError as error:
+            raise self._invalid("prefix", self._fields[0], error) from None
+
+    def _range(self, bounds: Bounds, reverse: bool, after: Any) -> Range:
+        if after is None:
+            return bounds.span()
+        last = self._entry(after)
+        return intersection(bounds.span(), (b"", last) if reverse else (last + b"\0", None))
 
     def _entry(self, after: Any) -> bytes:
         if not isinstance(after, tuple) or len(after) != len(self._fields) + 1:
@@ -112,17 +126,37 @@ class TableIndexView(IndexView[Any, Any]):
         return self._encode("after", after[:-1]) + self._table._key(after[-1])
 
     def _encode(self, what: str, values: tuple[Any, ...]) -> bytes:
+        return b"".join(self._scalars(what, values))
+
+    def _scalars(self, what: str, values: tuple[Any, ...]) -> list[bytes]:
         """Encodes the values of the first fields."""
         if len(values) > len(self._fields):
             raise TypeError(f"invalid {what} for {self!r}: it has {len(values)} values, which is more than its fields")
 
-        encoded = b""
+        scalars = []
         for name, codec, value in zip(self._fields, self._definition.reader.codecs, values):
             try:
-                encoded += codec.encode(value)
+                scalars += scalars_of(codec, value, _encode_argument)
             except TypeError as error:
-                raise TypeError(f"invalid {what} for {name} in {self!r}: {error}") from None
-        return encoded
+                raise self._invalid(what, name, error) from None
+        return scalars
+
+    def _invalid(self, what: str, field: str, error: TypeError) -> TypeError:
+        return TypeError(f"invalid {what} for {field} in {self!r}: {error}")
+
+    def _comparable(self, index: IndexEntries, bounds: Bounds, within: Range) -> list[Range]:
+        """Raises `TypeError` instead of comparing a naive time with an aware one."""
+        if not (bounds.start or bounds.stop) or replays_format_before(COMPARED_BOUND_FORMAT):
+            return [within]
+
+        key = bounds.key_with_other_time(index)
+        if key is not None:
+            row = self._table._type.where + self._table.label(key)
+            raise TypeError(
+                f"{self!r} cannot compare a bound with {row}, because only one of their times has a time zone; give "
+                "both one, as datetime.now(UTC) does"
+            )
+        return bounds.comparable(within)
 
     # ---- rows --------------------------------------------------------------------------------------------------------
 
@@ -160,17 +194,18 @@ class TableIndexView(IndexView[Any, Any]):
             changes.watched_rows = {}
         watched: dict[Any, HeldRows] = changes.watched_rows
         if (writes, self._fields) not in watched:
-            watched[writes, self._fields] = HeldRows(writes, self._definition, self._has_attributes)
+            watched[writes, self._fields] = HeldRows(writes, self._definition, self._getters)
         return watched[writes, self._fields]
 
-    def _keys(self, low: bytes, high: bytes | None, reverse: bool) -> Iterator[bytes]:
+    def _keys(self, bounds: Bounds, within: Range, reverse: bool) -> Iterator[bytes]:
         index = self._complete_index()
+        entries = scan_ranges(index, self._comparable(index, bounds, within), reverse)
         if RUNNING.asks:  # a query changes no rows
-            yield from (key for _, key in index.scan(low, high, reverse))
+            yield from (key for _, key in entries)
             return
 
         yielded = set()
-        for entry, key in index.scan(low, high, reverse):
+        for entry, key in entries:
             if key in yielded or self._has_moved(index, entry, key):
                 continue
             yielded.add(key)
@@ -191,3 +226,7 @@ class TableIndexView(IndexView[Any, Any]):
         assert data is not None
         changes = RUNNING.changes
         return table._type.decode(data) if changes is None else changes.read(table, key, data)
+
+
+def _encode_argument(codec: ValueCodec, value: Any) -> bytes:
+    return codec.encode(value)

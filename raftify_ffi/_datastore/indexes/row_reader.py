@@ -14,28 +14,32 @@ from .sort_keys import ENCODED_NONE, ValueCodec
 #: What reading a row raises if this release lacks one of its values, or this machine its time zone.
 ROW_ERRORS: Final = (TypeError, ValueError, AttributeError, ArithmeticError, msgspec.MsgspecError)
 
+#: The names that lead from a row to a field, which may belong to a nested record.
+type FieldPath = tuple[str, ...]
+
 
 class RowReader:
-    """`row` is the stored type of the rows, whose records must all have fields with these stored names.
+    """`row` is the stored type of the rows, whose records must all have the fields at these paths of stored names.
 
     The codecs come from this release's types, because another release may widen a field to one that has no order.
     """
 
-    def __init__(self, row: list[Member], names: Sequence[str], codecs: Sequence[ValueCodec]) -> None:
-        records = [member for member in row if member.kind == RECORD]
+    def __init__(self, row: list[Member], paths: Sequence[FieldPath], codecs: Sequence[ValueCodec]) -> None:
         self.codecs = codecs
-        self._encoders = [(_attribute(number), codec.encode_stored) for number, codec in enumerate(self.codecs)]
+        attributes = [[_attribute(name) for name in path] for path in paths]
+        self._encoders = [(path, codec.encode_stored) for path, codec in zip(attributes, codecs)]
 
-        structs = [_struct_for(record, names) for record in records]
-        self._decode = msgpack.Decoder(functools.reduce(operator.or_, structs) | None).decode
-        self._get_values = operator.attrgetter(*map(_attribute, range(len(names))))
+        self._decode = msgpack.Decoder(_type_for(row, paths)).decode
+        self._get_values = operator.attrgetter(*(path[0] for path in attributes))
 
     def read(self, row: bytes) -> tuple[bytes, bool]:
         """Returns the encoded values, and whether any is None. A missing one is its recorded default."""
         record = self._decode(row)
         encoded, has_none = b"", False
-        for attribute, encode in self._encoders:
-            value = getattr(record, attribute, None)  # the whole row may be None
+        for attributes, encode in self._encoders:
+            value = record
+            for attribute in attributes:
+                value = getattr(value, attribute, None)  # a whole record may be None
             if value is None:
                 encoded, has_none = encoded + ENCODED_NONE, True
             else:
@@ -50,16 +54,26 @@ class RowReader:
             return False
 
 
-def _attribute(number: int) -> str:
-    return f"value{number}"
+def _attribute(name: str) -> str:
+    """A stored name need not be an identifier."""
+    return f"value_{name.encode().hex()}"
 
 
-def _struct_for(record: Member, names: Sequence[str]) -> Any:
-    """Returns a class that decodes these fields of a record."""
+def _type_for(members: list[Member], paths: Sequence[FieldPath]) -> Any:
+    """Returns a type that decodes only what lies at these paths."""
+    if () in paths:
+        return Any
+    structs = [_struct_for(member, paths) for member in members if member.kind == RECORD]
+    return functools.reduce(operator.or_, structs) | None
+
+
+def _struct_for(record: Member, paths: Sequence[FieldPath]) -> Any:
     fields: list[tuple[str, Any, Any]] = []
     for position, field in enumerate(record.fields):
-        if field.name in names:
-            fields.append((_attribute(names.index(field.name)), Any, _struct_field(field, record.is_array)))
+        inner_paths = [path[1:] for path in paths if path[0] == field.name]
+        if inner_paths:
+            annotation = _type_for(field.type, inner_paths)
+            fields.append((_attribute(field.name), annotation, _struct_field(field, annotation, record.is_array)))
         elif record.is_array:
             fields.append((f"skipped{position}", msgspec.Raw, None))
 
@@ -69,8 +83,9 @@ def _struct_for(record: Member, names: Sequence[str]) -> Any:
     )
 
 
-def _struct_field(field: Field, is_in_array: bool) -> Any:
+def _struct_field(field: Field, annotation: Any, is_in_array: bool) -> Any:
     name = None if is_in_array else field.name
     if field.default is None:  # a `TypedDict` may lack it, and a Struct may leave it unset
         return msgspec.field(name=name, default=None)
-    return msgspec.field(name=name, default_factory=functools.partial(msgpack.decode, field.default))
+    decode_default = functools.partial(msgpack.Decoder(annotation).decode, field.default)
+    return msgspec.field(name=name, default_factory=decode_default)

@@ -5,7 +5,7 @@ them.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -27,8 +27,9 @@ _ZERO: Final = b"\4"
 _ORDINARY: Final = b"\5"
 _INFINITY: Final = b"\6"
 _TEXT_CHOICE: Final = b"\7"
-#: NaN, or a naive datetime.
-_UNORDERED: Final = b"\x08"
+AWARE: Final = b"\x08"
+NAIVE: Final = b"\x09"
+ENCODED_NAN: Final = b"\x0a"
 
 _INVERT: Final = bytes(range(255, -1, -1))
 #: An integer with at least this many bytes has its length in a field of its own.
@@ -48,6 +49,22 @@ class ValueCodec(NamedTuple):
     encode_stored: Callable[[Any], bytes]
     #: Takes None, `UNSET` or a value of the application. Raises `TypeError` for one of another type.
     encode: Callable[[Any], bytes]
+    #: The codecs of a tuple's items.
+    items: Sequence[ValueCodec] = ()
+    #: Returns what the values with a prefix start with. Only `str` and `bytes` have it.
+    encode_prefix: Callable[[Any], bytes] | None = None
+
+
+def scalars_of(codec: ValueCodec, value: Any, encode: Callable[[ValueCodec, Any], bytes]) -> list[bytes]:
+    """Returns `encode(codec, value)`, split before each item of a tuple."""
+    encoded = encode(codec, value)
+    if not codec.items or encoded == ENCODED_NONE:
+        return [encoded]
+
+    scalars = [_ORDINARY]
+    for item_codec, item in zip(codec.items, value):
+        scalars += scalars_of(item_codec, item, encode)
+    return scalars
 
 
 def value_codec(members: list[Member]) -> ValueCodec:
@@ -92,7 +109,12 @@ def _tuple_codec(items: list[ValueCodec]) -> ValueCodec:
             raise TypeError(f"expected a tuple of {len(items)} items")
         return _ORDINARY + b"".join([codec.encode(one) for codec, one in zip(items, values)])
 
-    return ValueCodec(encode_stored, encode)
+    return ValueCodec(encode_stored, encode, items)
+
+
+def _with_prefix(codec: ValueCodec) -> ValueCodec:
+    end = encode_item(b"")
+    return codec._replace(encode_prefix=lambda prefix: codec.encode(prefix).removesuffix(end))
 
 
 # ---- numbers ---------------------------------------------------------------------------------------------------------
@@ -113,14 +135,14 @@ def _encode_int(number: int | str) -> bytes:
 
 
 def _encode_float(number: float) -> bytes:
-    return _UNORDERED if math.isnan(number) else _ORDINARY + encode_float(number)
+    return ENCODED_NAN if math.isnan(number) else _ORDINARY + encode_float(number)
 
 
 def _encode_number(value: float | Decimal | str) -> bytes:
     """This is exact, whatever the precision of the decimal context."""
     number = Decimal.from_float(value) if isinstance(value, float) else Decimal(value)
     if number.is_nan():
-        return _UNORDERED
+        return ENCODED_NAN
     if number.is_infinite():
         return _NEGATIVE_INFINITY if number.is_signed() else _INFINITY
     if number.is_zero():
@@ -162,7 +184,7 @@ def _encode_datetime(stored: Any) -> bytes:
     elif isinstance(stored, msgpack.Ext):
         stored = decode_with_zones(msgpack.encode(stored))
 
-    kind, first = (_UNORDERED, datetime.min) if stored.utcoffset() is None else (_ORDINARY, _FIRST_INSTANT)
+    kind, first = (NAIVE, datetime.min) if stored.utcoffset() is None else (AWARE, _FIRST_INSTANT)
     since_first = datetime.__sub__(stored, first)  # a subclass may have its own arithmetic
     return kind + (since_first // _MICROSECOND + _INSTANT_BIAS).to_bytes(8, "big")
 
@@ -181,8 +203,8 @@ def _stored_choice(choice: Any) -> Any:
 
 
 _SCALAR_CODECS: Final = {
-    "str": _codec("str", _encode_str, (str,)),
-    "bytes": _codec("bytes", _encode_bytes, (bytes,)),
+    "str": _with_prefix(_codec("str", _encode_str, (str,))),
+    "bytes": _with_prefix(_codec("bytes", _encode_bytes, (bytes,))),
     "int": _codec("int", _encode_int, (int,)),
     "bool": _codec("bool", _encode_int, (bool,)),
     "float": _codec("float", _encode_float, (int, float)),

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 
-from ..._errors import UniqueViolation
+from ..._errors import UNKNOWN_VALUE, Refused, UniqueViolation
 from .index_entries import IndexEntries, TableIndexes
 
 
@@ -13,7 +13,8 @@ def check_unique(
     keys: Iterable[bytes],
     row_before: Callable[[bytes], bytes | None],
 ) -> None:
-    """Raises `UniqueViolation` if a command has given a row a value that another row has too.
+    """Raises `UniqueViolation` if a command has given a row a value that another row has too, and `Refused` if it
+    cannot tell.
 
     `with_duplicates` comes from `TableIndexes`. `keys` must include all that the command has written. The two functions
     return a row as it is now, and as it was before the command.
@@ -27,6 +28,17 @@ def check_unique(
             if index.is_shared(value):
                 text = f"another row of {where} has the same {_listed(index)}, which must be unique; use another value"
                 raise violation(text, where, index)
+            if index.failures:
+                raise _unchecked_value(where, index)
+
+
+def _unchecked_value(where: str, index: IndexEntries) -> Refused:
+    """A row that the index lacks may have the same value. Another leader may be able to read it."""
+    text = (
+        f"the leader cannot check that the {_listed(index)} of {where} is unique, because it cannot index a row: "
+        f"{index.failures[min(index.failures)]}. Fix that, or delete the row, and retry the call"
+    )
+    return Refused(text, code=UNKNOWN_VALUE).of_the_library()
 
 
 def violation(text: str, where: str, index: IndexEntries) -> UniqueViolation:

@@ -21,6 +21,8 @@ from ..._values.types.records import class_of
 from ..._values.types.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member
 from ..._values.types.type_info import ModelType, bare
 from ..._values.types.type_text import SCALARS
+from ..indexes.indexed_field import path_of
+from ..indexes.row_reader import FieldPath
 from ..indexes.sort_keys import value_codec
 from ..rows.row_type import RowType
 from ..state.schema import Schema, flattened, members_of, own_schema
@@ -133,15 +135,16 @@ class _Writer:
 
         indexes = []
         for marker in declared.indexes.markers:
-            names = [self._old_indexed_name(name, recorded, own) for name in marker.fields]
+            names = [self._old_indexed_name(path_of(own, name), recorded, own) for name in marker.fields]
             if all(names):
                 indexes.append(type(marker)(*names))
         return indexes
 
-    def _old_indexed_name(self, attribute: str, recorded: list[Member], own: seen.Type) -> str:
+    def _old_indexed_name(self, path: FieldPath, recorded: list[Member], own: seen.Type) -> str:
         """Returns the old name of an indexed field, or `""` if some old rows lack it, or its type cannot be indexed."""
         own_fields = [field for one in flattened(own) for field in _fields_of(one).values()]
-        name = next(field.encode_name for field in own_fields if field.name == attribute)
+        own_field = next(field for field in own_fields if field.name == path[0])
+        name = own_field.encode_name
         records = [member for member in recorded if member.kind != NONE]
         if (counterpart := _counterpart(recorded, own)) is not None:
             name = self._record_sources(records[0], counterpart).get(name) or ""
@@ -149,8 +152,13 @@ class _Writer:
         found = [field for record in records for field in record.fields if field.name == name]
         if not found or len(found) < len(records):
             return ""
+
+        members = [member for field in found for member in field.type]
+        if len(path) > 1:
+            inner = self._old_indexed_name(path[1:], members, own_field.type)
+            return inner and f"{name}.{inner}"
         try:
-            value_codec([member for field in found for member in field.type])
+            value_codec(members)
         except TypeError:
             return ""
         return name

@@ -25,14 +25,19 @@ from support.replicated.datastores import Pair
 START = datetime(2027, 1, 1, tzinfo=UTC)
 ZONES = [UTC, timezone(timedelta(hours=-5)), ZoneInfo("Europe/Paris")]
 KEYS = 60
-INDEXES = [("status", "opened"), ("price",), ("email",), ("team", "seat")]
-UNIQUE = INDEXES[2:]
+INDEXES = [("status", "opened"), ("price", "venue.city"), ("venue.city",), ("email",), ("team", "seat")]
+UNIQUE = INDEXES[3:]
 
 
 class Status(enum.Enum):
     OPEN = "open"
     CLOSED = "closed"
     WAITING = "waiting"
+
+
+@dataclass
+class Venue:
+    city: str
 
 
 @dataclass
@@ -43,6 +48,7 @@ class Ticket:
     email: str | None
     team: int
     seat: int | None
+    venue: Venue | None
     note: str = ""
 
 
@@ -54,6 +60,7 @@ VALUES: dict[str, list[Any]] = {
     "email": [None] * 15 + [f"{stem}{number}" for stem in ("a", "a\0", "é") for number in range(10)],
     "team": [-300, -1, 0, 1, 255, 256],
     "seat": [None] * 4 + list(range(8)),
+    "venue": [None, "", "Par", "Paris", "Parma", "Rome"],
     "note": ["", "short", "long" * 80],
 }
 
@@ -66,13 +73,24 @@ def from_sql(name: str, value: Any, variant: int) -> Any:
         return (START + timedelta(hours=value)).astimezone(ZONES[variant % 3])
     if name == "price" and value is not None:
         return Decimal(f"{value:.{2 + variant % 3}f}")
+    if name == "venue" and value is not None:
+        return Venue(value)
     return value
+
+
+def column_of(field: str) -> str:
+    return field.removesuffix(".city")
+
+
+def value_of(ticket: Ticket, field: str) -> Any:
+    return ticket.venue and ticket.venue.city if field == "venue.city" else getattr(ticket, field)
 
 
 def to_sql(ticket: Ticket) -> list[Any]:
     hours = (ticket.opened - START) // timedelta(hours=1)
     price = None if ticket.price is None else float(ticket.price)
-    return [ticket.status.value, hours, price, ticket.email, ticket.team, ticket.seat, ticket.note]
+    city = value_of(ticket, "venue.city")
+    return [ticket.status.value, hours, price, ticket.email, ticket.team, ticket.seat, city, ticket.note]
 
 
 def values_from_sql(fields: list[str], values: list[Any] | None) -> tuple[Any, ...] | None:
@@ -91,6 +109,11 @@ class Steps:
     def edit(self, key, name, value):
         if key in self.desk.tickets:
             setattr(self.desk.tickets[key], name, from_sql(name, value, key))
+
+    def move(self, key, city):
+        ticket = self.desk.tickets.get(key)
+        if ticket and ticket.venue:
+            ticket.venue.city = city
 
     def assign(self, key, name, value):
         if key in self.desk.tickets:
@@ -130,13 +153,13 @@ class Steps:
     def scan(self, fields, start, stop, prefix, reverse, page_size):
         index = self.desk.tickets.by(*fields)
         bounds = [values_from_sql(fields, start), values_from_sql(fields, stop)]
-        prefix = values_from_sql(fields, prefix)
+        prefix = prefix if isinstance(prefix, str) else values_from_sql(fields, prefix)
 
         rows, after = [], None
         while page := list(islice(index.scan(*bounds, prefix=prefix, reverse=reverse, after=after), page_size)):
             rows += [[key, *to_sql(ticket)] for key, ticket in page]
             key, ticket = page[-1]
-            after = (*(getattr(ticket, name) for name in fields), key)
+            after = (*(value_of(ticket, name) for name in fields), key)
         return [
             index.count(*bounds, prefix=prefix),
             list(index.scan_keys(*bounds, prefix=prefix, reverse=reverse)),
@@ -159,6 +182,9 @@ class Model:
         self.run(f"UPDATE tickets SET {name} = ? WHERE key = ?", (value, key))
 
     assign = edit
+
+    def move(self, key, city):
+        self.run("UPDATE tickets SET venue = ? WHERE key = ? AND venue NOT NULL", (city, key))
 
     def swap(self, key, other, name):
         found = dict(self.run(f"SELECT key, {name} FROM tickets WHERE key IN (?, ?)", (key, other)))
@@ -183,12 +209,14 @@ class Model:
         return "duplicate" if len(rows) > 1 else next((list(row[1:]) for row in rows), None)
 
     def scan(self, fields, start, stop, prefix, reverse, page_size):
-        conditions, arguments = ["1"], []
-        for values, operator in ((start, ">="), (stop, "<"), (prefix, "=")):
-            if values:  # SQLite sorts NULL first, but does not compare it
-                columns = ", ".join(f"ifnull({name}, -1e9)" for name in fields[: len(values)])
-                conditions.append(f"({columns}) {operator} ({marks(values)})")
-                arguments += [-1e9 if value is None else value for value in values]
+        fields, conditions, arguments = list(map(column_of, fields)), ["1"], []
+        if isinstance(prefix, str):
+            conditions.append(f"instr(CAST({fields[0]} AS BLOB), CAST(? AS BLOB)) = 1")
+            arguments, prefix = [prefix], None
+        for values, operator in ((start, ">="), (stop, "<"), (prefix, "IS")):
+            if values:
+                conditions.append(f"({', '.join(fields[: len(values)])}) {operator} ({marks(values)})")
+                arguments += values
 
         order = ", ".join(f"{name} {'DESC' if reverse else 'ASC'}" for name in (*fields, "key"))
         rows = list(self.run(f"SELECT * FROM tickets WHERE {' AND '.join(conditions)} ORDER BY {order}", arguments))
@@ -239,11 +267,11 @@ class Plain(Datastore, name="Desk"):
 
 
 class Lenient(Plain, name="Desk"):
-    tickets: Annotated[Table[int, Ticket], Index(*INDEXES[0]), Index("price"), Index("email"), Index("team", "seat")]
+    tickets: Annotated[Table[int, Ticket], *(Index(*fields) for fields in INDEXES)]
 
 
 class Strict(Plain, name="Desk"):
-    tickets: Annotated[Table[int, Ticket], Index(*INDEXES[0]), Index("price"), Unique("email"), Unique("team", "seat")]
+    tickets: Annotated[Table[int, Ticket], *(Index(*one) for one in INDEXES[:3]), *(Unique(*one) for one in UNIQUE)]
 
 
 def random_lookup(rng: random.Random, is_unique: bool) -> list[Any]:
@@ -252,11 +280,17 @@ def random_lookup(rng: random.Random, is_unique: bool) -> list[Any]:
         return ["get", list(fields), [rng.choice(VALUES[name]) for name in fields]]
 
     fields = rng.choice(INDEXES)
-    bounds = [
-        [rng.choice(VALUES[name]) for name in fields[: rng.randint(1, len(fields))]] if rng.random() < 0.3 else None
-        for _ in range(3)
-    ]
-    return ["scan", list(fields), *bounds, rng.random() < 0.5, rng.choice([2, 7, 100])]
+    start, stop, prefix = (random_values(rng, fields, has_none) for has_none in (False, False, True))
+    if fields[0] in ("email", "venue.city") and rng.random() < 0.3:
+        prefix = rng.choice(["", "a", "a\0", "é1", "Par", "Pari"])
+    return ["scan", list(fields), start, stop, prefix, rng.random() < 0.5, rng.choice([2, 7, 100])]
+
+
+def random_values(rng: random.Random, fields: tuple[str, ...], has_none: bool) -> list[Any] | None:
+    if rng.random() > 0.3:
+        return None
+    columns = map(column_of, fields[: rng.randint(1, len(fields))])
+    return [rng.choice([one for one in VALUES[name] if has_none or one is not None]) for name in columns]
 
 
 def random_step(rng: random.Random, is_unique: bool, keys: list[int]) -> list[Any]:
@@ -265,6 +299,7 @@ def random_step(rng: random.Random, is_unique: bool, keys: list[int]) -> list[An
         30: ["put", key, [rng.choice(values) for values in VALUES.values()]],
         25: ["edit", key, name, rng.choice(VALUES[name])],
         20: random_lookup(rng, is_unique),
+        9: ["move", key, rng.choice(VALUES["venue"][1:])],
         8: ["assign", key, name, rng.choice(VALUES[name])],
         6: ["swap", key, rng.choice(keys), name],
         5: ["delete", key],

@@ -2,13 +2,24 @@
 
 import asyncio
 from dataclasses import dataclass, make_dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Annotated, Literal
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from raftify_ffi import Datastore, Index, QuotaExceeded, Replicated, Table, Timed, Unique, UniqueViolation, command
+from raftify_ffi import (
+    Datastore,
+    Index,
+    QuotaExceeded,
+    Refused,
+    Replicated,
+    Table,
+    Timed,
+    Unique,
+    UniqueViolation,
+    command,
+)
 from raftify_ffi._datastore.commands.draft_rows import DraftRows
 from raftify_ffi._datastore.indexes.index_entries import IndexEntries
 from raftify_ffi._datastore.indexes.row_reader import RowReader
@@ -146,6 +157,31 @@ def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monke
 
     pair.call(Plain.put, 7, "ann")
     assert list(users.by("seen").scan_keys()) == [7]
+
+
+def test_a_leader_that_lacks_the_zone_of_a_row_accepts_no_value_that_may_duplicate_it(monkeypatch):
+    class Bookings(Plain, name="Desk"):
+        users: Annotated[Table[int, User], Unique("seen")]
+
+        @command
+        def book(self) -> None:
+            self.users[8] = User("bob", seen=datetime.now(UTC))
+
+    def missing(key):
+        raise zones.MissingZone(f"no zone {key}")
+
+    pair = Pair(Bookings)
+    (entry,) = pair.prepare(pair.encode(Plain.put, 7, "ann", "", "Asia/Seoul"))
+    monkeypatch.setattr(zones, "_zone", missing)
+    pair.apply(entry)
+
+    with pytest.raises(Refused, match=r"cannot check that the seen of Bookings\.users is unique.*no zone") as caught:
+        pair.call(Bookings.book)
+    assert caught.value.retryable
+
+    pair.call(Plain.put, 9, "eve")
+    pair.call(Plain.remove, 7)
+    pair.call(Bookings.book)
 
 
 @pytest.mark.parametrize(

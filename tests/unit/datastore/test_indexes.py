@@ -73,6 +73,7 @@ class OwnTable(Table[TypeVar("K"), TypeVar("V")]):
     [
         (Annotated[Table[int, User], Index("mail")], "mail, which is not a field of User; use one of email, team"),
         (Annotated[Table[int, User], Index("tags")], r"tags, which is list\[str\]; an indexed field must be str"),
+        (Annotated[Table[int, User], Index("team.name")], "team.name, but team is not a record"),
         (Annotated[Table[int, str], Index("email")], "needs rows with named fields"),
         (Annotated[Table[int, User], Index("age"), Unique("age")], 'has two indexes on "age"'),
         (Annotated[Table[int, User], Unique], "has Unique, which must annotate a whole table"),
@@ -109,7 +110,8 @@ def test_only_a_datastore_has_indexes():
         (lambda desk: desk.users.by("team", "age").get("red", 1), r'needs Unique\("team", "age"\)'),
         (lambda desk: desk.users.by("email").get("a", None), "one argument for each field"),
         (lambda desk: desk.users.by("email").get(5), "invalid value for email in .*expected str, got int"),
-        (lambda desk: desk.users.by("email").scan(prefix="a"), "a tuple of whole values"),
+        (lambda desk: desk.users.by("email").scan(prefix=5), "a tuple of whole values"),
+        (lambda desk: desk.users.by("email").scan(prefix=b"a"), "invalid prefix for email in .*expected str"),
         (lambda desk: desk.users.by("email").count(("a", "b")), "invalid start .* has 2 values"),
         (lambda desk: desk.users.by("team", "age").scan_keys(after=(1,)), r"\(row.team, row.age, key\)"),
     ],
@@ -190,7 +192,7 @@ def test_values_sort_after_none_and_can_be_looked_up(kind, values):
     assert list(index.scan_keys()) == keys
     for position, value in enumerate(values):
         assert list(index.scan_keys(prefix=(value,))) == [keys[position]]
-        assert index.count(stop=(value,)) == position
+        assert list(index.scan_keys(after=(value, keys[position], keys[position]))) == keys[position + 1 :]
 
 
 @pytest.mark.parametrize(
@@ -261,6 +263,25 @@ def test_every_kind_of_record_can_be_indexed(kind):
     in_command(shop, rename)
 
 
+@pytest.mark.parametrize("kind", [Model, Renamed, Positional, Named, Partial, Cat | Dog], ids=str)
+def test_the_field_of_a_nested_record_can_be_indexed(kind):
+    inner = kind if isinstance(kind, type) else Dog
+    row = make_dataclass("Row", [("owner", kind | None)])
+    shop = class_with(Annotated[Table[int, row], Unique("owner.name")])()
+    shop.rows.update({1: row(inner(name="b")), 2: row(inner(name="a")), 3: row(None), 4: row(None)})
+
+    assert list(shop.rows.by("owner.name").scan_keys()) == [3, 4, 2, 1]
+    assert shop.rows.by("owner.name").get("b") == row(inner(name="b"))
+    with pytest.raises(UniqueViolation, match=r"the same owner\.name"):
+        in_command(shop, lambda: setattr(shop.rows[3], "owner", inner(name="a")))
+
+
+def test_a_key_with_a_dot_is_not_a_nested_field():
+    rows = class_with(Annotated[Table[int, TypedDict("Row", {"a.b": int})], Unique("a.b")])().rows
+    rows[1] = {"a.b": 5}
+    assert rows.by("a.b").get(5) == {"a.b": 5}
+
+
 @pytest.mark.parametrize(("kind", "row"), [(Partial, {}), (Cat | None, None)])
 def test_a_missing_value_counts_as_none(kind, row):
     rows = class_with(Annotated[Table[int, kind], Index("name")])().rows
@@ -277,6 +298,75 @@ def test_an_unset_value_counts_as_none_also_in_a_lookup():
     rows.update({1: Patch(5), 2: Patch(), 3: Patch()})
     assert list(rows.by("rank").scan_keys(after=(rows[2].rank, 2))) == [3, 1]
     assert rows.by("rank").get(rows[2].rank) is None
+
+
+# ---- ranges ----------------------------------------------------------------------------------------------------------
+
+
+def index_of(kind, values):
+    """The key of each row is the position of its value. The second field repeats it."""
+    row = make_dataclass("Row", [("value", kind | None), ("last", int)])
+    rows = class_with(Annotated[Table[int, row], Index("value", "last")])().rows
+    rows.update({key: row(value, key) for key, value in enumerate(values)})
+    return rows.by("value", "last")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "keys"),
+    [
+        ({}, [0, 1, 2, 3, 4]),
+        ({"stop": 2}, [2]),
+        ({"start": 2}, [3]),
+        ({"stop": math.nan}, []),
+        ({"start": math.nan}, []),
+        ({"prefix": (None,)}, [0, 1]),
+        ({"prefix": (None,), "stop": 2}, []),
+        ({"prefix": (None,), "stop": (None, 1)}, [0]),
+        ({"prefix": (math.nan,), "start": (math.nan, 4)}, [4]),
+        ({"start": (None,), "stop": 2}, [0, 1, 2]),
+    ],
+    ids=str,
+)
+def test_a_bound_excludes_none_and_nan_unless_the_scan_names_them(arguments, keys):
+    index = index_of(float, [None, None, 1.0, 2.0, math.nan])
+    assert list(index.scan_keys(**arguments)) == keys
+    assert [key for key, _ in index.scan(**arguments, reverse=True)] == keys[::-1]
+    assert index.count(**arguments) == len(keys)
+
+
+def test_a_bound_excludes_none_within_a_tuple_only_where_that_decides():
+    index = index_of(tuple[str, int | None], [None, ("a", None), ("b", None), ("b", 1), ("b", 2)])
+    assert list(index.scan_keys(stop=(("b", 2),))) == [1, 3]
+
+
+NAIVE_NOON = NOON.replace(tzinfo=None)
+
+
+@pytest.mark.parametrize(("stored", "other"), [(NOON, NAIVE_NOON), (NAIVE_NOON, NOON)])
+@pytest.mark.parametrize("bound", ["start", "stop"])
+def test_a_naive_time_is_not_compared_with_an_aware_one(stored, other, bound):
+    index = index_of(datetime, [None, stored - timedelta(days=1), stored])
+    assert list(index.scan_keys(**{bound: stored})) == [2 if bound == "start" else 1]
+    assert index.count(prefix=(other,)) == 0
+
+    for lookup in (index.scan, index.scan_keys, index.count):
+        with pytest.raises(TypeError, match=r"cannot compare a bound with Shop\.rows\[1\], because only one of"):
+            list(lookup(**{bound: other}))
+
+
+def test_only_the_times_that_a_bound_meets_must_be_of_its_kind():
+    index = index_of(tuple[str, datetime], [("a", NAIVE_NOON), ("b", NOON)])
+    assert list(index.scan_keys(stop=(("b", NOON),))) == [0]
+    with pytest.raises(TypeError, match="cannot compare"):
+        index.count(stop=(("a", NOON),))
+
+
+@pytest.mark.parametrize("text", [str, str.encode])
+def test_a_prefix_can_be_the_start_of_the_first_field(text):
+    index = index_of(type(text("")), [None, *map(text, ["", "a", "a\0", "ab", "b"])])
+    assert list(index.scan_keys(prefix=text("a"))) == [2, 3, 4]
+    assert list(index.scan_keys(prefix=text("a"), stop=text("ab"))) == [2, 3]
+    assert (index.count(prefix=text("")), index.count(prefix=(text("a"),))) == (5, 1)
 
 
 # ---- in commands -----------------------------------------------------------------------------------------------------
