@@ -24,8 +24,9 @@ from ..._values.codec.coders import decoder
 from ..._values.codec.compare import is_immutable
 from ..._values.types import additions
 from ..._values.types.annotations import NOT_STATE_ADVICE, Kind
-from ..._values.types.generics import filled, home_of, open_parameters, types_given
+from ..._values.types.generics import Given, filled, home_of, open_parameters, types_given
 from ..._values.types.hints import enclosing_names, field_hints, method_hints
+from ..._values.types.resolving import resolved, without_alias
 from ..._values.types.since import Since
 from ..._values.types.table_types import TableBacked
 from .atomic_classes import first_atomic_version, is_alarms, takes_atomic_keyword
@@ -115,7 +116,7 @@ def _could_be_datastore(cls: type[Any]) -> bool:
 
     with suppress(NameError, TypeError):
         hints = field_hints(cls, cls.__raftify__.names)
-        parts = [_part(name, name, additions.split_marker(one)[0]) for name, one in hints.items()]
+        parts = [_part(name, name, additions.split_marker(resolved(one))[0]) for name, one in hints.items()]
         return all(part is None or is_alarms(part) for part in parts)
     return False
 
@@ -126,19 +127,26 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         _check_bound(cls)
         given = {} if method.home is None else types_given(cls).get(method.home, {})
         hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
-        hints = {name: cls.__raftify_rules__.method_type(filled(one, given)) for name, one in hints.items()}
+        where = f"{cls.__name__}.{attribute}"
+        hints = {name: _resolved(f"{where}: {name}", one, given) for name, one in hints.items()}
+        hints = {name: cls.__raftify_rules__.method_type(one) for name, one in hints.items()}
         if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
             hints = (
                 dict.fromkeys(introspect.signature(method.function).parameters, str) | {"return": type(None)} | hints
             )
         frees_space = isinstance(method, Command) and method.frees_space
         with _hinting(cls, Benefit.ANY_TYPE, lambda: are_rejected_only_for_any(hints.values())):
-            signature = Signature.declare(
-                f"{cls.__name__}.{attribute}", cls.__raftify__.name, method.function, hints, frees_space
-            )
+            signature = Signature.declare(where, cls.__raftify__.name, method.function, hints, frees_space)
         signature = cls.__raftify_rules__.method_signature(signature, method)
         method.signature = method.signature or signature  # another thread may have finished first
     return method.signature
+
+
+def _resolved(where: str, annotation: Any, given: Given) -> Any:
+    try:
+        return resolved(filled(annotation, given))
+    except TypeError as error:
+        raise TypeError(f"{where}: {error}") from None
 
 
 def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
@@ -163,7 +171,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 f"{where}: Final is ambiguous, because it could mark a field or a constant; for a constant, write "
                 f"`{field}: ClassVar[…] = …`"
             )
-        annotation, new = additions.split_marker(annotation)
+        annotation, new = additions.split_marker(_resolved(where, annotation, given[home_of(cls, field)]))
         annotation, marker = additions.split_marker(annotation, (Added, Removed, Derived))
         if isinstance(marker, Derived):
             derived[field] = marker.default
@@ -172,7 +180,6 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             removed[field] = range(marker.since, marker.format)
         elif marker is not None:
             added[field] = marker
-        annotation = filled(annotation, given[home_of(cls, field)])
         annotation, indexes = split_indexes(annotation)
         reject_misplaced_index(where, annotation)
         if (part := _part(where, field, annotation)) is not None:
@@ -182,10 +189,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             marks |= part.layout.marks
             marks |= {} if part.key is None else dict.fromkeys(part.key.marks, f"a key of {where}")
         else:
-            if (
-                isinstance(origin := typing.get_origin(annotation) or annotation, type)
-                and TableBackedMapping in origin.__mro__
-            ):
+            if _is_table(without_alias(annotation)):
+                annotation = without_alias(annotation)
                 has_any = functools.partial(are_rejected_only_for_any, typing.get_args(annotation)[1:])
                 with _hinting(cls, Benefit.ANY_TYPE, has_any):
                     tables[field] = cls.__raftify_rules__.table_type(where, annotation)
@@ -241,6 +246,11 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     return layout
 
 
+def _is_table(annotation: Any) -> bool:
+    origin = typing.get_origin(annotation) or annotation
+    return isinstance(origin, type) and TableBackedMapping in origin.__mro__
+
+
 def _hooks_of(cls: type[Any]) -> dict[int, list[Callable[[Any], None]]]:
     attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     hooks: dict[int, list[Callable[[Any], None]]] = {}
@@ -287,9 +297,10 @@ def _new_part(part: Part) -> Callable[[], Any]:
 
 def _part(where: str, field: str, annotation: Any) -> Part | None:
     """Returns the `Part` for a field, or None if the field is not a part."""
-    key = None
-    if typing.get_origin(annotation) is dict:
-        key, annotation = typing.get_args(annotation)
+    key, annotation = None, without_alias(annotation)
+    if typing.get_origin(annotation) is dict and typing.get_args(annotation):
+        key, value = typing.get_args(annotation)
+        annotation = without_alias(value)
     if typing.get_origin(annotation) is not None or not isinstance(annotation, type):
         return None
     if not issubclass(annotation, Replicated):

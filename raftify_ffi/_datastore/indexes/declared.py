@@ -1,9 +1,7 @@
 """The indexes that a datastore declares for one table, and the rules for such a declaration."""
 
 import copy
-import typing
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Any
 
 from msgspec import inspect as seen
@@ -11,8 +9,10 @@ from msgspec import inspect as seen
 from ..._tables.byte_table import ByteTable
 from ..._tables.index_markers import Index, Unique, quoted, reject_misplaced_index
 from ..._tables.typed import Table
+from ..._values.types.record_hints import record_hints
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import Member
+from ..._values.types.type_info import all_types
 from ..state.schema import flattened, members_of
 from .held_rows import getter_for
 from .index_entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
@@ -84,10 +84,7 @@ class DeclaredIndexes:
 
 def reject_indexes_in_records(where: str, row: seen.Type) -> None:
     """A marker on the field of a row would be ignored."""
-    for record in flattened(row):
-        hints: dict[str, Any] = {}
+    for record in all_types(row):
         if hasattr(record, "fields"):
-            with suppress(Exception):  # the class may refer to local names, which the codec has resolved
-                hints = typing.get_type_hints(class_of(record), include_extras=True)
-        for name, hint in hints.items():
-            reject_misplaced_index(f"{where}: {class_of(record).__name__}.{name}", hint)
+            for name, hint in record_hints(record.cls).types.items():
+                reject_misplaced_index(f"{where}: {class_of(record).__name__}.{name}", hint)

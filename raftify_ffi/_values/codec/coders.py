@@ -19,6 +19,7 @@ from ..._util.models import UNSET_KEY, new_model, stored_entries
 from ..._util.numpy_numbers import encode_numpy
 from ..types.model_fields import model_fields
 from ..types.records import class_of
+from ..types.resolving import resolved
 from ..types.type_info import (
     ModelType,
     annotation_of,
@@ -27,7 +28,6 @@ from ..types.type_info import (
     needs_stand_ins,
     rebuilt,
     type_info,
-    with_json,
 )
 from ..types.type_text import typed_dict
 from .compare import is_model_class
@@ -76,7 +76,7 @@ def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = Tr
     """
     info = type_info(annotation) if info is None else info
     if not needs_stand_ins(info):
-        return msgpack.Decoder(with_json(annotation), strict=strict).decode
+        return msgpack.Decoder(resolved(annotation), strict=strict).decode
 
     stand_in, build = _Planner(is_call).plan(info)
     return _with_build(msgpack.Decoder(stand_in, strict=strict).decode, build)
@@ -85,7 +85,7 @@ def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = Tr
 def converter(annotation: Any, info: seen.Type) -> Decode:
     """Like `decoder`, for data that has been decoded without its type."""
     if not needs_stand_ins(info):
-        return _converter_to(with_json(annotation))
+        return _converter_to(resolved(annotation))
 
     stand_in, build = _Planner(is_call=False).plan(info)
     return _with_build(_converter_to(stand_in), build)

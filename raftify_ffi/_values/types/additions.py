@@ -17,10 +17,10 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._util.canonical import ordered
-from ..._util.models import UNSET_KEY, is_model
+from ..._util.models import UNSET_KEY
 from ..codec.coders import decoder
 from .defaults import equals_default
-from .model_fields import model_fields
+from .record_hints import record_hints
 from .since import Since
 from .type_info import ModelType, annotation_of, slow_patterns_in, without_patterns
 
@@ -30,7 +30,6 @@ _read_names: Final = msgpack.Decoder(list[str]).decode
 _read_array: Final = msgpack.Decoder(list[msgspec.Raw]).decode
 
 #: These may wrap the type of a TypedDict's key. They come from `typing` or from `typing_extensions`.
-_KEY_QUALIFIERS: Final = (".NotRequired", ".Required", ".ReadOnly")
 _RECORD_KINDS: Final = (seen.DataclassType, seen.StructType, seen.NamedTupleType, seen.TypedDictType)
 
 #: The steps that lead into an encoded value: `("key", name)` and `("index", number)` select one entry of a map or an
@@ -136,15 +135,11 @@ def reject_misplaced(annotation: Any) -> None:
 def marked_fields(cls: type[Any]) -> dict[str, tuple[Any, int]]:
     """Returns the type and version of each added field of a record class."""
     hints: dict[str, Any] = {}
-    with suppress(Exception):  # msgspec resolves them too, and reports what is wrong
-        if is_model(cls):
-            hints = {field.name: field.annotation for field in model_fields(cls)}
-        else:
-            hints = typing.get_type_hints(cls, include_extras=True)
+    with suppress(Exception):  # `type_info` reports what is wrong with a record, and other classes need not resolve
+        hints = record_hints(cls).types
+
     found = {}
     for name, hint in hints.items():
-        while str(typing.get_origin(hint)).endswith(_KEY_QUALIFIERS):
-            (hint,) = typing.get_args(hint)
         annotation, marker = split_marker(hint)
         reject_misplaced(annotation)
         if marker is not None:

@@ -3,16 +3,13 @@ codec, and builds the type text that nodes compare in a state's head.
 """
 
 import collections
-import contextlib
 import dataclasses
 import enum
 import json
-import types
 import typing
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from msgspec import Meta
 from msgspec import inspect as seen
 
 from ..._util.models import UNSET_KEY, is_model
@@ -21,9 +18,18 @@ from .added_values import AddedValue, added_values_in, marked_values
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .generics import open_parameters
 from .json_type import JsonType
-from .model_fields import UNIONS, model_fields
+from .resolving import resolved
 from .table_types import TableBacked
-from .type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, bare, constraints, has_models, type_info, with_json
+from .type_info import (
+    COLLECTION_TYPES,
+    SCALAR_NAMES,
+    ModelType,
+    bare,
+    constraints,
+    has_models,
+    recursion_error,
+    type_info,
+)
 
 #: The supported types, for messages.
 SUPPORTED_TYPES: Final = (
@@ -228,10 +234,7 @@ class _TypeWalk:
         """Describes a class by its fields. Its name is left out, because that is private to the application."""
         cls: Any = typing.get_origin(kind.cls) or kind.cls
         if kind.cls in self._within:
-            raise TypeError(
-                f"{cls.__name__} is recursive, which is not supported because deep nesting would break snapshots; "
-                "store the objects in one dict, and refer to children by key"
-            )
+            raise recursion_error(cls)
         ordered = isinstance(kind, seen.NamedTupleType)
         self.named_tuples |= ordered
         tag = ""
@@ -315,81 +318,17 @@ def _values(values: Iterable[Any]) -> str:
     return " | ".join(sorted(json.dumps(value) for value in values))
 
 
-def _limits(kind: seen.Type | Meta) -> str:
+def _limits(kind: seen.Type) -> str:
     """Returns the text for constraints such as `Annotated[int, msgspec.Meta(ge=0)]`."""
     said = [f"{name}={json.dumps(limit)}" for name, limit in constraints(kind).items()]
     return f"({', '.join(said)})" if said else ""
 
 
-def _reject_crashing_unions(annotation: Any, visited: list[Any]) -> None:
-    """Rejects a union of a fixed-length tuple and a constrained type. msgspec (up to 0.23 at least) corrupts memory
-    while building a decoder for it. This must inspect the raw annotation, because `type_info` builds a decoder too.
-    It adds each annotation within the type to `visited`.
-    """
-    if any(annotation is one for one in visited):
-        return
-    visited.append(annotation)
-    origin, inner = typing.get_origin(annotation), list(typing.get_args(annotation))
-    if origin in (typing.Union, types.UnionType):
-        members = [one.__origin__ if hasattr(one, "__metadata__") else one for one in inner]
-        metadata = [meta for one in inner for meta in getattr(one, "__metadata__", ()) if isinstance(meta, Meta)]
-        has_tuple = any(typing.get_origin(one) is tuple and ... not in typing.get_args(one) for one in members)
-        if has_tuple and any(map(_limits, metadata)):
-            raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
-    cls = origin or annotation
-    if is_model(cls):
-        inner += [field.annotation for field in model_fields(cls)]
-    elif isinstance(cls, type) and not hasattr(cls, "__raftify__"):
-        hints = {}
-        with contextlib.suppress(Exception):  # msgspec resolves these itself, and reports what is wrong
-            hints = typing.get_type_hints(cls, include_extras=True)
-        for name, hint in hints.items():
-            _reject_models_in_unions(f"{cls.__name__}.{name}", hint)
-        inner += hints.values()
-    for one in inner:
-        _reject_crashing_unions(one, visited)
-
-
-def _reject_models_in_unions(where: str, annotation: Any) -> None:
-    """msgspec inspects the fields of other records itself, and accepts a class that it does not know only beside None."""
-    origin, inner = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin is typing.ClassVar:
-        return
-    if origin in UNIONS and any(map(is_model, inner)) and sum(one is not type(None) for one in inner) > 1:
-        raise TypeError(
-            f"{where} is a union of a pydantic model and a type other than None, which this kind of record cannot "
-            "have; use one optional field for each member"
-        )
-    for one in inner:
-        _reject_models_in_unions(where, one)
-
-
-def _advice_for_literals(annotations: list[Any]) -> str:
-    """Returns the way out of a `Literal` that has a member of an enum, if there is one."""
-    for literal in (one for one in annotations if typing.get_origin(one) is typing.Literal):
-        values = typing.get_args(literal)
-        if members := [one for one in values if isinstance(one, enum.Enum)]:
-            name = type(members[0]).__name__
-            plain = [one.value if isinstance(one, enum.Enum) else one for one in values]
-            advice = (
-                f"; a Literal cannot have a member of {name}, so declare the type as `{name}`, and check the member"
-            )
-            if all(type(one) in (str, int, bool, type(None)) for one in plain):
-                return f"{advice} in your code, or use plain values: `Literal[{', '.join(map(repr, plain))}]`"
-            return f"{advice} in your code"
-    return ""
-
-
 def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bool = False) -> Kind:
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
+    annotation = resolved(annotation)
     reject_misplaced(annotation)
-    within: list[Any] = []
-    _reject_crashing_unions(annotation, within)
-    annotation = with_json(annotation)
-    try:
-        info = type_info(annotation, is_argument=is_argument)
-    except TypeError as error:
-        raise TypeError(f"{error}{_advice_for_literals(within)}") from None
+    info = type_info(annotation, is_argument=is_argument)
     kind = bare(info)
     found = _TypeWalk(version)
     text = found.text(info)

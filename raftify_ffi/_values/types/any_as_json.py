@@ -7,18 +7,18 @@ import msgspec
 
 from .annotations import analyze_type
 from .json_type import Json
-from .model_fields import with_arguments
-from .type_info import ANY_IS_JSON
+from .resolving import resolved, with_arguments, without_alias
+from .type_info import ANY_IS_JSON, all_types, is_parameter_default
 
 
 def with_any_as_json(annotation: Any) -> Any:
     """The fields of a record cannot be replaced, so a type that needs this gets a marker for `type_info`."""
-    replaced = _replaced(annotation)
+    replaced = _replaced(resolved(annotation))
     try:
-        analyze_type(replaced)
+        needs_marker = any(map(is_parameter_default, all_types(analyze_type(replaced).info)))
     except TypeError:
-        return Annotated[replaced, msgspec.Meta(extra={ANY_IS_JSON: True})]
-    return replaced
+        needs_marker = True
+    return Annotated[replaced, msgspec.Meta(extra={ANY_IS_JSON: True})] if needs_marker else replaced
 
 
 def _replaced(annotation: Any) -> Any:
@@ -29,6 +29,6 @@ def _replaced(annotation: Any) -> Any:
         return list[Json]
     if origin is dict and not arguments:
         return dict[str, Json]
-    if origin is dict and arguments[0] is Any:
+    if origin is dict and without_alias(arguments[0]) is Any:
         return dict[str, _replaced(arguments[-1])]  # type: ignore[misc]
     return with_arguments(annotation, _replaced)

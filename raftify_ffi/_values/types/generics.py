@@ -25,8 +25,8 @@ def types_given(cls: type[Any]) -> dict[type[Any], Given]:
         one = left.pop()
         for base in one.__dict__.get("__orig_bases__", one.__bases__):
             origin = typing.get_origin(base) or base
-            if origin is typing.Generic or origin in found:
-                continue
+            if origin is typing.Generic or origin in found or not isinstance(origin, type):
+                continue  # `TypedDict` and `NamedTuple` are functions
             arguments = [filled(argument, found[one]) for argument in typing.get_args(base)]
             found[origin] = dict(zip(getattr(origin, "__parameters__", ()), arguments))
             left.append(origin)

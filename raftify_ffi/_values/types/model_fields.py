@@ -4,10 +4,8 @@ It imports from pydantic only once it has been given a model, so the application
 """
 
 import re
-import sys
-import types
 import typing
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import date, datetime
 from typing import Annotated, Any, Final, Literal, NamedTuple, Optional, Union
@@ -16,10 +14,10 @@ import msgspec
 lazy import pydantic
 
 from .defaults import is_constant_factory
+from .generics import filled
 from .json_type import Json
+from .resolving import UNIONS, resolved, with_arguments, with_metadata, without_metadata
 from .since import Since
-
-UNIONS: Final = (Union, types.UnionType)
 
 #: Constraints by their names, and two facts that cancel some of them: the field's "default", and `_CASE_OPTIONS`.
 _Limits = dict[str, Any]
@@ -49,6 +47,8 @@ class ModelField(NamedTuple):
     name: str
     #: With all its metadata, such as constraints and `Since`.
     annotation: Any
+    #: The same without aliases (`resolving.py`).
+    resolved: Any
     default: Any
     factory: Any
     #: The keywords by which the constructor may accept it.
@@ -57,15 +57,23 @@ class ModelField(NamedTuple):
     @property
     def has_constant_default(self) -> bool:
         """Whether the data of another class version may lack the field. `Since` verifies that a default is constant."""
-        is_added = any(isinstance(one, Since) for one in getattr(self.annotation, "__metadata__", ()))
+        is_added = any(isinstance(one, Since) for one in getattr(self.resolved, "__metadata__", ()))
         return is_added or self.default is not msgspec.NODEFAULT or is_constant_factory(self.factory)
 
 
 def model_fields(cls: Any) -> list[ModelField]:
     """Returns the fields of a model in the order of their declaration."""
+    parameters = cls.__pydantic_generic_metadata__["parameters"]
+    type_defaults = {one: one.__default__ for one in parameters if one.has_default()}
+
     fields = []
     for name, field in cls.model_fields.items():
-        annotation = _with_metadata(field.annotation, field.metadata)
+        annotation = with_metadata(field.annotation, field.metadata)
+        try:
+            meaning = resolved(filled(annotation, type_defaults))
+        except TypeError as error:
+            raise TypeError(f"{cls.__name__}.{name}: {error}") from None
+
         factory = field.default_factory or msgspec.NODEFAULT
         default = msgspec.NODEFAULT if field.is_required() or field.default_factory else field.default
         if type(default) in (list, dict, set) and not default:
@@ -74,13 +82,8 @@ def model_fields(cls: Any) -> list[ModelField]:
         aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
         aliases = [getattr(one, "path", [one])[0] for one in aliases]
         keywords = (name, *(one for one in aliases if isinstance(one, str)))
-        fields.append(ModelField(name, annotation, default, factory, keywords))
+        fields.append(ModelField(name, annotation, meaning, default, factory, keywords))
     return fields
-
-
-def _with_metadata(annotation: Any, metadata: Sequence[Any]) -> Any:
-    arguments = (annotation, *metadata)
-    return Annotated[arguments] if metadata else annotation
 
 
 def prepare_model(cls: Any) -> None:
@@ -88,7 +91,7 @@ def prepare_model(cls: Any) -> None:
     name = cls.__name__
     if cls is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields to store; name your own model")
-    if cls.__pydantic_generic_metadata__["parameters"]:
+    if not all(one.has_default() for one in cls.__pydantic_generic_metadata__["parameters"]):
         raise TypeError(f"{name} is generic; give it concrete type arguments, as in `{name.partition('[')[0]}[int]`")
     if cls.__pydantic_root_model__:
         raise TypeError(f"{name} is a RootModel, which is not supported; use the type of `{name}.root` instead")
@@ -116,30 +119,6 @@ def prepare_model(cls: Any) -> None:
         cls.model_rebuild()
 
 
-def is_json_value(annotation: Any) -> bool:
-    """Returns whether this is `pydantic.JsonValue`."""
-    module = sys.modules.get("pydantic.types")
-    return module is not None and annotation is getattr(module, "JsonValue", Json)
-
-
-def with_arguments(annotation: Any, convert: Callable[[Any], Any]) -> Any:
-    """Converts the types directly within an annotation. Returns the same object if none of them changes."""
-    origin = typing.get_origin(annotation)
-    if origin is None or origin is Literal:
-        return annotation
-
-    arguments = (annotation.__origin__,) if origin is Annotated else typing.get_args(annotation)
-    converted = tuple(map(convert, arguments))
-    if all(new is old for new, old in zip(converted, arguments)):
-        return annotation
-
-    if origin is Annotated:
-        return _with_metadata(converted[0], annotation.__metadata__)
-    if origin in UNIONS:
-        return Union[converted]  # noqa: UP007  (the members are only known at run time)
-    return origin[converted if len(converted) > 1 else converted[0]]
-
-
 class FieldTranslator:
     """Translates the annotations of one model. Only with `keeps_limits` do its constraints become `msgspec.Meta`."""
 
@@ -147,15 +126,13 @@ class FieldTranslator:
         self._keeps_limits = keeps_limits
         options = {name: cls.model_config.get(f"str_{name}") for name in (*_LENGTHS, *_CASE_OPTIONS)}
         self._string_limits = {name: option for name, option in options.items() if option is not None}
-        #: The aliases that are being expanded.
-        self._aliases: list[Any] = []
 
     def translate_field(self, field: ModelField) -> Any:
         """Returns a type that includes the field's default. pydantic does not validate defaults, and models rely on that:
         `name: str = Field(None, min_length=1)` is a field that a request may omit, but not clear.
         """
         default = field.factory() if is_constant_factory(field.factory) else field.default
-        annotation = self.translate(field.annotation, {"default": default})
+        annotation = self.translate(field.resolved, {"default": default})
         if default is None and not _allows_none(annotation):
             return Optional[annotation]  # noqa: UP045  (not every annotation supports `|`)
         return annotation
@@ -164,16 +141,10 @@ class FieldTranslator:
         """`limits` are the constraints that apply to the annotation from outside."""
         limits = limits or {}
         origin = typing.get_origin(annotation)
-        if is_json_value(annotation):
-            return Json
         if origin is Annotated:
             return self._annotated(annotation, limits)
         if origin in UNIONS:
             return self._union(annotation, limits)
-        if type(origin or annotation).__name__ == "TypeAliasType":  # from `typing` or `typing_extensions`
-            return self._alias(annotation, limits)
-        if isinstance(annotation, typing.NewType):
-            return self.translate(annotation.__supertype__, limits)
 
         is_of_pydantic = isinstance(annotation, type) and annotation.__module__.startswith("pydantic.")
         if is_of_pydantic and annotation.__name__ in _VALIDATED_TYPES:
@@ -195,30 +166,19 @@ class FieldTranslator:
         limits = {name: limit for name, limit in limits.items() if name not in overridden}
 
         inner = self.translate(annotation.__origin__, limits)
-        return _with_metadata(inner, own)
+        return with_metadata(inner, own)
 
     def _union(self, annotation: Any, limits: _Limits) -> Any:
         members = [self.translate(one, limits) for one in typing.get_args(annotation)]
 
         # msgspec cannot apply one member's limits beside these, or beside another member of the same type.
-        plain = [one.__origin__ if typing.get_origin(one) is Annotated else one for one in members]
-        has_conflict = any(_is_fixed_tuple(one) or typing.get_origin(one) is Literal for one in plain)
+        plain = list(map(without_metadata, members))
+        has_conflict = any(is_fixed_tuple(one) or typing.get_origin(one) is Literal for one in plain)
         if self._keeps_limits and (has_conflict or any(plain.count(one) > 1 for one in plain)):
             keeps_limits, self._keeps_limits = self._keeps_limits, False
             members = [self.translate(one) for one in typing.get_args(annotation)]
             self._keeps_limits = keeps_limits
         return Union[tuple(members)]  # noqa: UP007  (the members are only known at run time)
-
-    def _alias(self, annotation: Any, limits: _Limits) -> Any:
-        alias = typing.get_origin(annotation) or annotation
-        if alias in self._aliases:
-            raise TypeError(f"{alias.__name__} is recursive, which is not supported; for any JSON value, use JsonValue")
-
-        arguments = tuple(map(self.translate, typing.get_args(annotation)))
-        self._aliases.append(alias)
-        translated = self.translate(alias.__value__[arguments] if arguments else alias.__value__, limits)
-        self._aliases.pop()
-        return translated
 
 
 def flat_metadata(metadata: Iterable[Any]) -> list[Any]:
@@ -281,7 +241,7 @@ def _is_valid(value: Any, annotation: Any) -> bool:
     return True
 
 
-def _is_fixed_tuple(annotation: Any) -> bool:
+def is_fixed_tuple(annotation: Any) -> bool:
     return typing.get_origin(annotation) is tuple and ... not in typing.get_args(annotation)
 
 
@@ -298,7 +258,7 @@ def _expressible(annotation: Any, limits: _Limits) -> _Limits:
         return lengths if pattern is None else lengths | {"pattern": pattern}
     if cls is datetime:
         return {"tz": limits["tz"]} if "tz" in limits else {}
-    has_length = cls in (bytes, list, set, frozenset, tuple, dict) and not _is_fixed_tuple(annotation)
+    has_length = cls in (bytes, list, set, frozenset, tuple, dict) and not is_fixed_tuple(annotation)
     return lengths if has_length else {}
 
 

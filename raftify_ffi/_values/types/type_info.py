@@ -11,7 +11,9 @@ from msgspec import inspect as seen
 
 from ..._util.models import is_model
 from .json_type import Json
-from .model_fields import UNIONS, FieldTranslator, is_json_value, model_fields, prepare_model, with_arguments
+from .model_fields import FieldTranslator, is_fixed_tuple, model_fields, prepare_model
+from .record_hints import is_record, mirror_of, record_hints
+from .resolving import PARAMETER_DEFAULT, UNIONS, resolved, union_members, with_arguments, without_metadata
 from .slow_patterns import is_slow
 from .type_text import SCALARS
 
@@ -39,14 +41,13 @@ class ModelType(seen.DataclassType):
     """A pydantic model. Its `fields` do not include the reserved key (`_util/models.py`)."""
 
 
+class MirroredField(seen.Field):
+    """A field of a record whose annotations msgspec cannot read from the class."""
+
+
 def type_info(annotation: Any, *, is_argument: bool = False) -> seen.Type:
     """Like msgspec's `type_info`, with a `ModelType` for each model. Only an argument has the models' constraints."""
-    return _ModelExpansion(is_argument).info_of(annotation)
-
-
-def with_json(annotation: Any) -> Any:
-    """Replaces pydantic's `JsonValue` by `Json`."""
-    return Json if is_json_value(annotation) else with_arguments(annotation, with_json)
+    return _Inspection(is_argument).info_of(resolved(annotation))
 
 
 def all_types(info: seen.Type) -> Iterator[Any]:
@@ -69,7 +70,7 @@ def needs_stand_ins(info: seen.Type) -> bool:
     """Whether the type has records that msgspec cannot decode and validate as their own classes."""
     has_any = False
     for one in all_types(info):
-        if isinstance(one, ModelType):
+        if isinstance(one, ModelType) or any(type(field) is MirroredField for field in getattr(one, "fields", ())):
             return True
         has_any |= type(one) is JsonFromAny
     return has_any and any(hasattr(one, "fields") for one in all_types(info))
@@ -112,17 +113,20 @@ def without_patterns(info: Any, strings: list[seen.StrType]) -> Any:
     return copied
 
 
-class _ModelExpansion:
-    """Inspects one annotation. msgspec sees a placeholder for each model, or else a class that it does not know."""
+class _Inspection:
+    """Inspects one resolved annotation. msgspec sees a placeholder for each class that it cannot inspect itself."""
 
     def __init__(self, is_argument: bool) -> None:
         self._is_argument = is_argument
         self._models: dict[type, ModelType] = {}
-        #: The model that each placeholder stands for.
-        self._placeholders: dict[type, type] = {}
+        #: The records whose fields are being visited, and what msgspec sees for each finished one.
+        self._within: list[Any] = []
+        self._records: dict[Any, Any] = {}
+        #: The model or the record that each placeholder stands for.
+        self._placeholders: dict[type, Any] = {}
 
     def info_of(self, annotation: Any) -> seen.Type:
-        info = self._expanded(seen.type_info(self._with_placeholders(with_json(annotation))))
+        info = self._expanded(seen.type_info(self._with_placeholders(annotation)))
         marked = []
         for one in all_types(info):
             _convert_within(one, self._expanded)
@@ -134,23 +138,52 @@ class _ModelExpansion:
         return info
 
     def _with_placeholders(self, annotation: Any) -> Any:
-        """A placeholder is a dataclass, so it is valid in the same unions."""
+        """A placeholder is valid in the same unions as its class. That of a model is a dataclass."""
         if is_model(annotation):
             placeholder = dataclasses.make_dataclass(annotation.__name__, [])
             self._placeholders[placeholder] = annotation
             return placeholder
+        if is_record(annotation):
+            return self._record_placeholder(annotation)
         if typing.get_origin(annotation) in UNIONS:
+            _reject_crashing_union(annotation)
             _reject_union_of_models(annotation)
-        if _is_generic_record(annotation):
-            return annotation  # its `type_info` would name the placeholder
+        if _is_generic_class(annotation):
+            return annotation  # the error that rejects it would name the placeholder
         return with_arguments(annotation, self._with_placeholders)
 
-    def _expanded(self, info: seen.Type) -> seen.Type:
+    def _record_placeholder(self, record: Any) -> Any:
+        """Returns the record itself if msgspec can inspect it. Its own decoder is faster than one with stand-ins."""
+        cls = typing.get_origin(record) or record
+        if record in self._within:
+            raise recursion_error(cls)
+        if cls in self._records and record is cls:  # type arguments need not be hashable
+            return self._records[cls]
+
+        hints = record_hints(record)
+        self._within.append(record)
+        types = {name: self._with_placeholders(hint) for name, hint in hints.types.items()}
+        self._within.pop()
+
+        placeholder = record
+        if hints.differs_from_msgspec or any(types[name] is not hint for name, hint in hints.types.items()):
+            placeholder = mirror_of(cls, types)
+            self._placeholders[placeholder] = record
+        if record is cls:
+            self._records[cls] = placeholder
+        return placeholder
+
+    def _expanded(self, info: Any) -> seen.Type:
         if isinstance(info, seen.CustomType) and is_model(info.cls):
-            return self._model_type(info.cls)
-        if isinstance(info, seen.DataclassType) and info.cls in self._placeholders:
-            return self._model_type(self._placeholders[info.cls])
-        return info
+            return self._model_type(info.cls)  # within a record whose annotations only msgspec can evaluate
+
+        original = self._placeholders.get(info.cls) if isinstance(getattr(info, "cls", None), type) else None
+        if is_model(original):
+            return self._model_type(original)
+        if original is not None:
+            info.cls = original
+            info.fields = tuple(MirroredField(*msgspec.structs.astuple(field)) for field in info.fields)
+        return typing.cast("seen.Type", info)
 
     def _model_type(self, cls: Any) -> ModelType:
         if cls in self._models:
@@ -188,18 +221,41 @@ def _convert_within(info: Any, convert: Callable[[seen.Type], seen.Type]) -> Non
 
 def _replace_any(info: seen.Type) -> None:
     for one in all_types(info):
-        if isinstance(one, seen.DictType) and isinstance(one.key_type, seen.AnyType):
+        if isinstance(one, seen.DictType) and _as_json(one.key_type) is not one.key_type:
             one.key_type = seen.StrType()
-        _convert_within(one, lambda inner: JsonFromAny(Json) if isinstance(inner, seen.AnyType) else inner)
+        _convert_within(one, _as_json)
 
 
-def _is_generic_record(annotation: Any) -> bool:
+def _as_json(info: seen.Type) -> seen.Type:
+    """Recorded schemas have `Json` for a type parameter without an argument, whatever its default."""
+    return JsonFromAny(Json) if isinstance(info, seen.AnyType) or is_parameter_default(info) else info
+
+
+def is_parameter_default(info: seen.Type) -> bool:
+    return isinstance(info, seen.Metadata) and PARAMETER_DEFAULT in (info.extra or ())
+
+
+def _is_generic_class(annotation: Any) -> bool:
     return typing.Generic in getattr(typing.get_origin(annotation), "__mro__", ())
 
 
+def recursion_error(cls: type[Any]) -> TypeError:
+    return TypeError(
+        f"{cls.__name__} is recursive, which is not supported because deep nesting would break snapshots; "
+        "store the objects in one dict, and refer to children by key"
+    )
+
+
+def _reject_crashing_union(union: Any) -> None:
+    """msgspec (up to 0.23 at least) corrupts memory while it builds a decoder for such a union, as `type_info` does."""
+    members = union_members(union)
+    metadata = [meta for one in members for meta in getattr(one, "__metadata__", ()) if isinstance(meta, msgspec.Meta)]
+    if any(is_fixed_tuple(without_metadata(one)) for one in members) and any(map(constraints, metadata)):
+        raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
+
+
 def _reject_union_of_models(union: Any) -> None:
-    members = [one.__origin__ if typing.get_origin(one) is Annotated else one for one in typing.get_args(union)]
-    names = [one.__name__ for one in members if is_model(one)]
+    names = [one.__name__ for one in map(without_metadata, union_members(union)) if is_model(one)]
     if len(names) > 1:
         raise TypeError(
             f"{' | '.join(names)} is a union of models, which cannot be told apart once encoded; use a model with "

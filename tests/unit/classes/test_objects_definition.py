@@ -129,7 +129,7 @@ def defined(annotation: Any) -> type[Replicated]:
         (Any, "Any"),
         (list, r"Any is not supported, nor is a list .* write list\[int\]"),
         (Rights, "Rights"),
-        (object, "object"),
+        (object, "Any is not supported"),
         (Counter[str], "Counter .* Use a dict, and count"),
         (defaultdict[str, int], "defaultdict .* Use a dict, with `setdefault`"),
         (OrderedDict[str, int], "OrderedDict .* Use a dict"),

@@ -85,6 +85,11 @@ class GenericBox(Generic[T]):
     content: T
 
 
+@dataclass
+class Either:
+    value: Line | str
+
+
 class Pair(NamedTuple):
     line: Line
     number: int = 0
@@ -145,6 +150,7 @@ ORDER = Order(
         (set[Point], {Point(x=1), Point(y=2.0)}),
         (Boxed, Boxed(LINE, [LINE])),
         (GenericBox[Line], GenericBox(LINE)),
+        (Either, Either(LINE)),
         (Pair, Pair(LINE, 2)),
         (Keyed, {"number": 1, "line": LINE}),
         (Keyed, {}),
@@ -398,11 +404,6 @@ class Tree(BaseModel):
     children: list[Tree]
 
 
-@dataclass
-class Either:
-    value: Line | str
-
-
 def with_field(annotation: Any, **options: Any) -> Any:
     return create_model("Model", __config__=ConfigDict(**options), value=(annotation, ...))
 
@@ -422,7 +423,6 @@ def with_field(annotation: Any, **options: Any) -> Any:
         (Page, r"Page is generic.*Page\[int\]"),
         (pydantic.RootModel[int], "is a RootModel"),
         (BaseModel, "name your own model"),
-        (Either, "Either.value is a union of a pydantic model.*one optional field"),
         (Tree, "Tree is recursive"),
         (dict[Point, int], "dict keys must be scalars"),
         (dict[tuple[Point], int], "a dict key cannot contain a pydantic model"),

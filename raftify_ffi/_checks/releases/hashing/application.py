@@ -14,6 +14,7 @@ from ...._util.module_origins import is_application
 from ...._values.types.added_values import types_within
 from ...._values.types.annotations import Kind
 from ...._values.types.model_fields import model_fields
+from ...._values.types.resolving import as_written
 from ...._values.types.type_info import type_info
 
 PACKAGE: Final = __name__.partition(".")[0]
@@ -83,6 +84,7 @@ class Application:
                     yield cls
 
     def _collect(self, annotation: Any) -> None:
+        annotation = as_written(annotation)  # recorded hashes do not include the classes behind an alias
         cls = typing.get_origin(annotation) or annotation
         inner = list(typing.get_args(annotation))
         if isinstance(cls, type) and cls not in self.classes and self.owns(cls.__module__):
