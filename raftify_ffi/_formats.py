@@ -68,7 +68,7 @@ ZONED_ROW_FORMAT: Final = 9
 #: A model in the state may hold a default outside its field's type, or lack its type arguments (`_values/codec/exact_models.py`).
 EXACT_MODEL_FORMAT: Final = 9
 #: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked
-#: (`_values/types/patterns.py`).
+#: (`_values/old_data/patterns.py`).
 LINEAR_PATTERN_FORMAT: Final = 9
 #: A command may scan a table with a shorter tuple as a bound.
 SHORT_BOUND_FORMAT: Final = 9

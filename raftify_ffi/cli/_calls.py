@@ -19,8 +19,8 @@ from .._errors import ApplyError, InvalidArgument, Refused
 from .._model.call_format import NOTE_KEY
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._util.escape import escape_json
+from .._values.old_data.patterns import check_slow_patterns
 from .._values.types.additions import fill
-from .._values.types.patterns import check_slow_patterns
 from .._values.types.type_text import type_of
 from . import _cluster, _decode, _options, _render, _values
 from ._exit import CliError, ExitCode, InvalidUsage, one_line

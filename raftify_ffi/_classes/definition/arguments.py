@@ -22,7 +22,7 @@ from ..._values.codec.value_codec import has_offsets, is_exact
 from ..._values.types.annotations import Kind, analyze_type
 from ..._values.types.json_type import check_argument_depth
 from ..._values.types.type_info import slow_patterns_in, without_patterns
-lazy from ..._values.types.patterns import PatternCheck
+lazy from ..._values.old_data.patterns import PatternCheck
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.

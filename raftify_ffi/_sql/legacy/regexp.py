@@ -3,7 +3,7 @@
 from functools import lru_cache
 from typing import Any, Final, NoReturn
 
-from ..._util.linear_regex import LinearRegex
+from ..._old_data.linear_regex import LinearRegex
 from .budget import raise_if_interrupted
 
 

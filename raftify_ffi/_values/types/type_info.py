@@ -9,12 +9,12 @@ from typing import Annotated, Any, Final, Literal, Union
 import msgspec
 from msgspec import inspect as seen
 
+from ..._old_data.slow_patterns import is_slow
 from ..._util.models import is_model
 from .json_type import Json
 from .model_fields import FieldTranslator, is_fixed_tuple, model_fields, prepare_model
 from .record_hints import is_record, mirror_of, record_hints
 from .resolving import PARAMETER_DEFAULT, UNIONS, resolved, union_members, with_arguments, without_metadata
-from .slow_patterns import is_slow
 from .type_text import SCALARS
 
 SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}

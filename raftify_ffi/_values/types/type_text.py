@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final, Literal, Union
 
 import msgspec
 
+from ..._old_data.slow_patterns import is_slow
 from .json_type import Json
-from .slow_patterns import is_slow
 from .type_syntax import Member, Named, Record, TypeSyntax, Value, parse_type
 
 #: These are untyped functions, so that type checkers accept dynamic arguments.

@@ -87,7 +87,7 @@ def test_importing_the_clients_loads_no_node_and_inspects_no_class(tmp_path):
     program = "from raftify_ffi import connect_blocking; from raftify_ffi.kit import SharedState, connect_blocking, on"
     modules, methods = loaded_by(program, tmp_path)
     assert (modules & {*NODE_MODULES, *OPTIONAL_MODULES, "click"}, methods) == (set(), set())
-    assert "raftify_ffi._values.types.patterns" not in modules
+    assert "raftify_ffi._values.old_data.patterns" not in modules
 
 
 BYTE_STORE = """

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field, create_model
 from raftify_ffi import InvalidArgument, Refused, Replicated, Since, command, query
 from raftify_ffi._classes.definition.description import MethodDescription, ParameterDescription
 from raftify_ffi._classes.definition.replicated import signature_of
-from raftify_ffi._values.types.slow_patterns import is_slow
+from raftify_ffi._old_data.slow_patterns import is_slow
 from raftify_ffi._values.types.type_info import slow_patterns_in
 from raftify_ffi._values.types.type_text import type_of
 from raftify_ffi.cli._calls import values_of

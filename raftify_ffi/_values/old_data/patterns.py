@@ -15,10 +15,10 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from ..._util.linear_regex import LAST_NEWLINE, CharacterTest, LinearRegex, is_word
-from .added_values import selected, types_within
-from .type_info import slow_strings
-from .type_text import type_of
+from ..._old_data.linear_regex import LAST_NEWLINE, CharacterTest, LinearRegex, is_word
+from ..types.added_values import selected, types_within
+from ..types.type_info import slow_strings
+from ..types.type_text import type_of
 
 #: The limits of a matcher's caches, in characters and in the automaton's states.
 _MAX_CACHED_CHARACTERS: Final = 1 << 16
