@@ -143,7 +143,9 @@ class Applier:
         self._tasks = tasks or TaskReports()
 
         if store.quota is not None and store.quota.judged_command_size:
-            self._replies.send_prepare_command_size(store.quota.judged_command_size)
+            self._replies.send_prepare_command_size(
+                1 if store.quota.judges_all_commands else store.quota.judged_command_size
+            )
         self._preparer = Preparer(node, store, self._replies.wake_waiting, log)
         self.scheduler = Scheduler()
         self.snapshots = Snapshotter(node, store, self.scheduler, self._replies, log, set_notice)

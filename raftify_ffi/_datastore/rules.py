@@ -16,11 +16,13 @@ from .._errors import InvalidArgument, Refused
 from .._tables.field import TableType
 from .._tables.index_markers import Index
 from .._tables.typed import Table
+from .._values.constraints.declared import Scope
 from .._values.types.any_as_json import with_any_as_json
 from .._values.types.records import FieldWrapper
 from .calls.across_releases import across_releases
 from .class_attributes import check_class_attributes
 from .indexes.declared import reject_indexes_in_records
+from .indexes.unique_fields import with_unique_fields
 from .releases.retired import check_retired
 from .releases.traced_changes import TracedChanges
 from .rows.row_type import RowType, field_types
@@ -32,6 +34,7 @@ class DatastoreRules(ClassRules):
     table_type = RowType
     migration_changes = TracedChanges
     converts_calls = True
+    checked_constraints = Scope.ALL
 
     # ---- fields and methods ------------------------------------------------------------------------------------------
 
@@ -49,10 +52,11 @@ class DatastoreRules(ClassRules):
     def add_indexes(self, table: TableType, indexes: list[Index]) -> None:
         assert isinstance(table, RowType)
         reject_indexes_in_records(table.where, table.row.info)
-        table.set_indexes(indexes)
+        table.set_indexes(with_unique_fields(table.row.info, indexes))
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)
+        field_types(cls.__name__, layout)  # raises for a constraint that cannot be checked
         check_class_attributes(cls)
         _check_markers(cls.__name__, cls.__raftify__.version, layout)
         if entries := vars(cls).get("__raftify_own_retired__"):

@@ -10,10 +10,13 @@ from typing import Final
 
 import msgspec
 
+from .._apply.replies import text_of
 from .._capacity.limits import Limit
-from .._classes.definition.part_paths import ResolvedPath
+from .._classes.definition.part_paths import PartMethod, ResolvedPath
+from .._classes.definition.signature import wrong_call
+from .._classes.snapshot.framing import ROW
 from .._errors import QuotaExceeded, Refused
-from .._formats import HEADROOM_FORMAT
+from .._formats import CHECKED_CONSTRAINT_FORMAT, HEADROOM_FORMAT
 from .._machine.large_calls import checked_growth, cost_declaration, declared_growth, part_at
 from .._machine.view import MachineView
 from .._model.call_format import read_call, split_headroom
@@ -49,6 +52,8 @@ class _BatchJudge:
         is_small = len(call) < machine.judged_command_size
         try:
             growth = _small_growth(machine, call, pending) if is_small else checked_growth(machine, call, room, pending)
+            if machine.judges_all_commands and self._batch.format >= CHECKED_CONSTRAINT_FORMAT:
+                _check_patterns(machine, call, self._batch.format)
         except (Refused, QuotaExceeded) as error:
             return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
         # A small command that adds little is accepted until the quota has been reached.
@@ -93,6 +98,28 @@ class _BatchJudge:
         self._is_closed = is_small and limit is self._cluster
         self._batch.wake()
         return WAIT
+
+
+def _check_patterns(machine: MachineView, call: bytes, format: int) -> None:
+    """Raises `Refused` if an argument breaks a pattern. Applying the call does not check that."""
+    if call.startswith(ROW):
+        return
+    if not machine.has_begun:  # the initial state may precede it in this batch
+        raise Refused(f"{machine.interface.name} has no state yet; retry the command", code="raftify.no_state")
+    try:
+        method, arguments = machine.dispatcher.decode(call, format)
+    except Refused:
+        return  # applying it gives the caller the right error
+
+    signature = method.signature if isinstance(method, PartMethod) else method
+    if not signature.needs_check_before_log:
+        return
+    try:
+        signature.check_before_log(arguments)
+    except Refused:
+        raise
+    except Exception as error:  # from `__post_init__`, which must not stop the leader
+        raise wrong_call(f"the arguments of {signature.where} cannot be decoded: {text_of(error)}") from None
 
 
 def _cluster_limit(machine: MachineView, is_full: bool) -> Limit | None:

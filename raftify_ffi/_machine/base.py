@@ -88,6 +88,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.kind = f"{CLASS_PREFIX}{self.interface.name}"
         self.format = NEWEST_FORMAT
         self.facts = facts_of(type(state), self.declared, timed)
+        self.judges_all_commands = any(map(_has_checked_commands, self.declared.values()))
         self.node_host = MachineHost()
         #: The warnings that have already been logged.
         self._warned: set[str] = set()
@@ -437,3 +438,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def check_data(self) -> Deployment | None:
         """Ends a start, and returns how the release fits the recorded types and the data, if the class records any."""
         return None
+
+
+def _has_checked_commands(interface: Interface) -> bool:
+    commands = (*interface.commands.values(), *interface.part_commands.values())
+    return any(one.needs_check_before_log for one in commands)

@@ -12,6 +12,7 @@ from .._classes.host.machine_host import MachineHost
 from .._classes.size.estimate import StateSize
 from .._classes.versions.history import Versions
 from .._migrations.activation import Activation
+from .dispatch import Dispatcher
 
 
 class MachineView(Protocol):
@@ -26,11 +27,13 @@ class MachineView(Protocol):
     state: Replicated
     has_begun: bool
     part_methods: Recent
+    dispatcher: Dispatcher
 
     size: StateSize
     limits: Limits
     work: WorkShare
     judged_command_size: int
+    judges_all_commands: bool
     reserved_prefix: bytes
 
     def state_size(self) -> int: ...

@@ -78,6 +78,8 @@ class Quota(ABC):
     in_memory = False
     #: If this is not 0, the leader asks `judge` about commands of at least that many bytes below the quota too.
     judged_command_size = 0
+    #: Whether it asks about every command instead.
+    judges_all_commands = False
 
     @abstractmethod
     def state_size(self) -> int:

@@ -15,6 +15,7 @@ from .._values.codec.coders import encoder
 from .._values.codec.row_codec import RowEncoder, row_decoder
 from .._values.codec.validation import contents
 from .._values.codec.zones import decode_with_zones, has_named_zones
+from .._values.constraints.check import ConstraintCheck
 from .._values.stepwise import Steps
 from .._values.types.added_values import find_value, types_within
 from .._values.types.additions import Default, fill, strip
@@ -41,6 +42,8 @@ class TableType:
 
     #: Only the table of a datastore can have any.
     indexes: FieldIndexes | None = None
+    #: The same for constraints that msgspec does not check.
+    constraints: ConstraintCheck | None = None
 
     def __init__(self, where: str, annotation: Any) -> None:
         self.where, self._annotation = where, annotation

@@ -10,7 +10,7 @@ from msgspec import inspect as seen
 from msgspec import msgpack
 
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
-from ..._formats import LINEAR_PATTERN_FORMAT, MIXED_SLOTS_FORMAT
+from ..._formats import MIXED_SLOTS_FORMAT
 from ..._util.canonical import ordered
 from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, check_room, size_of
 from ..._values.codec.coders import decoder, encoder, safe_encoder
@@ -21,8 +21,6 @@ from ..._values.codec.validation import check_shape, compare_shapes, keeps_shape
 from ..._values.codec.value_codec import has_offsets, is_exact
 from ..._values.types.annotations import Kind, analyze_type
 from ..._values.types.json_type import check_argument_depth
-from ..._values.types.type_info import slow_patterns_in, without_patterns
-lazy from ..._values.old_data.patterns import PatternCheck
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.
@@ -34,7 +32,7 @@ _HOOK_ADVICE: Final = "; __post_init__ runs again on each node and must leave th
 
 
 class Arguments(Protocol):
-    """An `ArgumentCodec`, or the wrapper that a datastore puts around one."""
+    """An `ArgumentCodec`, or a wrapper around one."""
 
     keyword_only: tuple[str, ...]
     is_ambiguous: bool
@@ -74,11 +72,6 @@ class ArgumentCodec:
 
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
-        declared_info = _info_of(received, kinds)
-        self._patterns = _pattern_check(declared_info)
-        if self._patterns is not None:
-            self._decode_backtracking = _decoder_of(received, kinds, is_call=True)
-            kinds = {name: _without_slow_patterns(kind) for name, kind in kinds.items()}
         self._decode = _decoder_of(received, kinds, is_call=True)
         #: A caller may pass a dict, or another version's class, for a model.
         self._decode_own = _decoder_of(received, kinds, is_call=False) if self._has_models else self._decode
@@ -108,23 +101,13 @@ class ArgumentCodec:
             call = self._call(*arguments, **named)
 
         if not self._all_scalars:
-            data = self._lossless.encode(call) or self._convert(call)
-            if self._patterns is not None:
-                self._check_sent_patterns(self._patterns, data)
-            return data
+            return self._lossless.encode(call) or self._convert(call)
         for value in _values_of(call):
             if type(value) in TEXT_TYPES and len(value) > SMALL_SIZE:
                 return self._convert(call)
         data = self._encode_small(call)
         self._decode(data)
         return data
-
-    def _check_sent_patterns(self, patterns: PatternCheck, data: bytes) -> None:
-        is_in_older_command = 0 < RUNNING.format < LINEAR_PATTERN_FORMAT  # which calls an object without a node
-        if not is_in_older_command:
-            patterns.check(data)
-        elif not patterns.passes_with_re(data):
-            self._decode_backtracking(data)
 
     def _convert(self, call: Any) -> bytes:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
@@ -160,7 +143,7 @@ class ArgumentCodec:
 
     def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
-        read = self._decode(data) if self._patterns is None else self._decode_with_patterns(data, state)
+        read = self._decode(data)
         if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode_small(read)):
             return _values_of(read)
         if not is_exact(state):
@@ -175,16 +158,6 @@ class ArgumentCodec:
             check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
         return values
 
-    def _decode_with_patterns(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> Any:
-        assert self._patterns is not None
-        if state.__dict__[RESERVED_ATTRIBUTE]._running_format() < LINEAR_PATTERN_FORMAT and not RUNNING.asks:
-            # Callers do not know the format, and send valid strings that `re` would never finish with.
-            return self._decode(data) if self._patterns.passes_with_re(data) else self._decode_backtracking(data)
-
-        read = self._decode(data)
-        self._patterns.check(data)
-        return read
-
     @cached_property
     def _keeps_shape(self) -> bool:
         return keeps_shape(self._info)
@@ -198,18 +171,6 @@ class ArgumentCodec:
 def _accepts_slots(state: Any) -> bool:
     """Whether a dataclass may mix slots and a `__dict__`. Older entries must replay as refused."""
     return bool(state.__dict__[RESERVED_ATTRIBUTE]._format >= MIXED_SLOTS_FORMAT or RUNNING.asks)
-
-
-def _pattern_check(info: seen.Type) -> PatternCheck | None:
-    strings = slow_patterns_in(info)
-    if not strings:
-        return None
-
-    return PatternCheck(info, strings) or None
-
-
-def _without_slow_patterns(kind: Kind) -> Kind:
-    return kind._replace(info=without_patterns(kind.info, slow_patterns_in(kind.info)))
 
 
 def _info_of(cls: type[Any], kinds: Mapping[str, Kind]) -> seen.StructType:

@@ -9,6 +9,7 @@ from ..._errors import InvalidArgument, Refused
 from ..._tables.changes import Changes
 from ..._tables.field import TableType
 from ..._tables.index_markers import Index
+from ..._values.constraints.declared import Scope
 from .atomic_classes import check_atomic_fields
 from .datastore_hints import Benefit
 from .interface import Interface
@@ -45,6 +46,8 @@ class ClassRules:
     migration_changes: ClassVar[type[Changes]] = Changes
     #: Whether `method_signature` converts the calls and results of other releases. Callers then need not match the nodes.
     converts_calls: ClassVar[bool] = False
+    #: The constraints of arguments that pydantic checks.
+    checked_constraints: ClassVar[Scope] = Scope.PATTERNS
 
     # ---- fields and methods ------------------------------------------------------------------------------------------
 

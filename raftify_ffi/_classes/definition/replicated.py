@@ -136,7 +136,14 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
             )
         frees_space = isinstance(method, Command) and method.frees_space
         with _hinting(cls, Benefit.ANY_TYPE, lambda: are_rejected_only_for_any(hints.values())):
-            signature = Signature.declare(where, cls.__raftify__.name, method.function, hints, frees_space)
+            signature = Signature.declare(
+                where,
+                cls.__raftify__.name,
+                method.function,
+                hints,
+                frees_space,
+                cls.__raftify_rules__.checked_constraints,
+            )
         signature = cls.__raftify_rules__.method_signature(signature, method)
         method.signature = method.signature or signature  # another thread may have finished first
     return method.signature

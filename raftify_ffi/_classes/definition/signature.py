@@ -19,10 +19,12 @@ from ..._util.large_values import SMALL_SIZE, check_room
 from ..._values.codec.coders import decoder, encoder
 from ..._values.codec.result_encoder import ResultEncoder
 from ..._values.codec.value_codec import Codec
+from ..._values.constraints.declared import Scope
 from ..._values.types.added_values import AddedValue, find_value
 from ..._values.types.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
 from ..._values.types.annotations import Kind, OlderKinds, analyze_type
-from .arguments import ArgumentCodec, Arguments
+from .arguments import Arguments
+from .checked_arguments import BEFORE_LOG, CheckedArguments, arguments_for
 from .query_check import QueryCheck
 
 _encode: Final = msgpack.Encoder().encode
@@ -86,6 +88,7 @@ class Signature:
         function: Callable[..., Any],
         hints: Mapping[str, Any],
         frees_space: bool | Callable[..., object],
+        scope: Scope,
     ) -> Signature:
         """Inspects a method. Raises `TypeError` if it cannot be called remotely."""
         signature = introspect.signature(function)
@@ -112,6 +115,10 @@ class Signature:
         values = [
             one._replace(path=(("key", name), *one.path)) for name, kind in kinds.items() for one in kind.added_values
         ]
+        try:
+            arguments = arguments_for(signature, kinds, scope)
+        except TypeError as error:
+            raise TypeError(f"{where}: {error}") from None
         result_codec = Codec(result)
         return cls(
             where=where,
@@ -126,7 +133,7 @@ class Signature:
             additions=tuple(sorted(additions, key=lambda one: one.version)),
             added_values=tuple(sorted(values, key=lambda one: -one.version)),
             marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
-            _arguments=ArgumentCodec(signature, kinds),
+            _arguments=arguments,
             _answer=ResultEncoder(result).encode,
             _may_return_none=type(None) in result.exact,
             _query_check=QueryCheck(where),
@@ -304,6 +311,14 @@ class Signature:
         """Calls `condition` in place of the method, with the same arguments."""
         probe = dataclasses.replace(self, function=condition, _answer=lambda value, _: b"true" if value else b"")
         return probe.run(state, data) == b"true"
+
+    @property
+    def needs_check_before_log(self) -> bool:
+        return isinstance(self._arguments, CheckedArguments)
+
+    def check_before_log(self, data: bytes | msgspec.Raw) -> None:
+        """Raises `Refused` if the arguments are invalid, or break a pattern."""
+        self.test(lambda *arguments, **named: True, BEFORE_LOG, data)
 
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None

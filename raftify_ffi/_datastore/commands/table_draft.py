@@ -155,11 +155,15 @@ class TableDraft(DraftRows):
     def encode(self, value: Any, unchanged: bytes) -> bytes:
         """Raises `TypeError` for an invalid row."""
         try:
-            return self.declared.encode(value)
+            data = self.declared.encode(value)
         except TypeError:
             if unchanged == UNENCODED or not isinstance(self.declared, RowType):
                 raise
             return self.declared.encode_invalid(value, unchanged)
+
+        if self.declared.constraints is not None:
+            self.declared.check_change(data, unchanged)
+        return data
 
     def store_row(self, key: bytes) -> None:
         """Writes a held row if it has changed. Raises `TypeError` if it is invalid."""

@@ -9,10 +9,12 @@ from types import MappingProxyType
 from typing import Any, Final, NoReturn
 
 import msgspec
+from msgspec import NODEFAULT
 
 from ..._classes.definition.layout import Layout
-from ..._context.moment import RUNNING, outside_transaction
+from ..._context.moment import RUNNING, outside_transaction, replays_format_before
 from ..._errors import UNKNOWN_VALUE, Refused
+from ..._formats import CHECKED_CONSTRAINT_FORMAT
 from ..._tables.field import TableBackedMapping, TableType
 from ..._tables.index_markers import Index
 from ..._tables.typed import Table
@@ -21,6 +23,7 @@ from ..._values.codec.compare import difference, loss
 from ..._values.codec.complete import CompletenessCheck
 from ..._values.codec.row_codec import encode_with_zones, unconstrained_decoder
 from ..._values.codec.value_codec import Codec
+from ..._values.constraints.check import ConstraintCheck
 from ..._values.stepwise import Steps
 from ..._values.types.any_as_json import with_any_as_json
 from ..._values.types.stored_types import Member
@@ -43,9 +46,9 @@ class RowType(TableType):
     has_unknown_fields = False
     indexes: DeclaredIndexes | None
 
-    def __init__(self, where: str, annotation: Any, place: str | None = None) -> None:
-        """`place` names a value in messages, if that is not a row."""
-        self._written = annotation
+    def __init__(self, where: str, annotation: Any, place: str | None = None, default: Any = NODEFAULT) -> None:
+        """`place` names a value in messages, and `default` is its default, if that value is not a row."""
+        self._written, self._default = annotation, default
         self._place = place or f"{where}[…]"
         if len(arguments := typing.get_args(annotation)) == 2:
             annotation = typing.get_origin(annotation)[arguments[0], with_any_as_json(arguments[1])]
@@ -55,6 +58,10 @@ class RowType(TableType):
         #: The type as the class declares it.
         self.own = self
         self._adapted: _AdaptedRowType | None = None
+
+        self.constraints = ConstraintCheck.of(self._place, row.annotation, default)
+        self._key_constraints = ConstraintCheck.of(f"the key of {where}", arguments[0])
+        self.checks_keys |= self._key_constraints is not None
 
         self._is_complete = CompletenessCheck(row.info).is_complete
         self._decode_unconstrained = unconstrained_decoder(where, row)
@@ -68,7 +75,7 @@ class RowType(TableType):
         self._encode = DatastoreRowEncoder(row).encode
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return RowType, (self.where, self._written, self._place), self.indexes and self.indexes.markers
+        return RowType, (self.where, self._written, self._place, self._default), self.indexes and self.indexes.markers
 
     def set_indexes(self, markers: list[Index]) -> None:
         """Raises `TypeError` unless the rows can have these indexes."""
@@ -117,11 +124,40 @@ class RowType(TableType):
     def encode_change(self, value: Any, previous: bytes | None) -> bytes:
         """Like `encode`, but a value may break a constraint if the `previous` row has it in the same field."""
         try:
-            return self.encode(value)
+            data = self.encode(value)
         except TypeError:
-            if previous is None or (data := self._encode_with_violations(value, previous)) is None:
+            if previous is None or (with_violations := self._encode_with_violations(value, previous)) is None:
                 raise
-            return data
+            data = with_violations
+
+        if self.constraints is not None:
+            self.check_change(data, previous)
+        return data
+
+    def check_change(self, data: bytes, previous: bytes | None) -> None:
+        """Raises `TypeError` if a command's change breaks one of the `constraints` that msgspec does not check."""
+        assert self.constraints is not None
+        if data == previous or replays_format_before(CHECKED_CONSTRAINT_FORMAT):
+            return
+        if problem := self.constraints.new_problem(self.decode(data), lambda: self._decode_previous(previous)):
+            raise TypeError(problem)
+
+    def _decode_previous(self, data: bytes | None) -> Any:
+        """A command may replace a row that this node cannot read."""
+        if data:
+            with suppress(Exception):
+                return outside_transaction(self.decode, data)
+        return NODEFAULT
+
+    def check_key(self, key: Any) -> None:
+        """An existing key may break a constraint, and so may those of `__init__` and `upgrade`."""
+        if self.key.check is not None:
+            super().check_key(key)
+        if self._key_constraints is None or not _is_in_checked_command():
+            return
+        problem = self._key_constraints.problem(self.key.decode(self.key.encode(key)))
+        if problem and key not in vars(RUNNING.changes.state).get(self.field, ()):
+            raise TypeError(problem)
 
     def encode_invalid(self, value: Any, unchanged: bytes) -> bytes:
         """For a held row that `encode` has rejected. Returns `unchanged` if the command has only read it."""
@@ -180,6 +216,17 @@ class RowType(TableType):
         return super().replacement(old, value)
 
     def convert(self, value: Any) -> TableBackedMapping[Any, Any]:
+        """The rows of a table with other constraints must meet these."""
+        table = self._convert(value)
+        has_other_type = isinstance(value, Table) and value._type.as_dict != self.as_dict
+        if has_other_type and (self.constraints or self._key_constraints) and _is_in_checked_command():
+            for key, data in table._data.scan():
+                self.check_key(self.key.decode(key))
+                if self.constraints is not None:
+                    self.check_change(data, None)
+        return table
+
+    def _convert(self, value: Any) -> TableBackedMapping[Any, Any]:
         """A command converts the rows of a table with another stored type one by one. Even a default may differ."""
         changes = RUNNING.changes
         source = value.declared if isinstance(value, Table) else None
@@ -292,6 +339,12 @@ class _AdaptedRowType(RowType):
         return table
 
 
+def _is_in_checked_command() -> bool:
+    """Only the transaction of a datastore's command tracks calls."""
+    changes = RUNNING.changes
+    return changes is not None and changes.tracks_calls and not replays_format_before(CHECKED_CONSTRAINT_FORMAT)
+
+
 def _decode(decode: Callable[[bytes], Any], decode_unconstrained: Callable[[bytes], Any], data: bytes) -> Any:
     try:
         return decode(data)
@@ -313,6 +366,6 @@ def field_types(class_name: str, layout: Layout) -> dict[str, RowType]:
     found = {}
     for name, kind in layout.fields.items():
         if name not in layout.tables:
-            where = f"{class_name}.{name}"
-            found[name] = RowType(where, Table[str, kind.annotation], where)  # type: ignore[name-defined]
+            where, default = f"{class_name}.{name}", layout.initial.get(name, NODEFAULT)
+            found[name] = RowType(where, Table[str, kind.annotation], where, default)  # type: ignore[name-defined]
     return found

@@ -28,7 +28,7 @@ LIMIT_NAMES: Final = (*_BOUNDS, *_LENGTHS, "multiple_of", "pattern")
 #: pydantic changes the case of a string after it has matched the pattern.
 _CASE_OPTIONS: Final = ("to_lower", "to_upper")
 #: pydantic's names for plain types with a validator, with the part of the validator that msgspec can check.
-_VALIDATED_TYPES: Final[dict[str, tuple[type, _Limits]]] = {
+VALIDATED_TYPES: Final[dict[str, tuple[type, _Limits]]] = {
     "EmailStr": (str, {}),
     "AwareDatetime": (datetime, {"tz": True}),
     "NaiveDatetime": (datetime, {"tz": False}),
@@ -147,8 +147,8 @@ class FieldTranslator:
             return self._union(annotation, limits)
 
         is_of_pydantic = isinstance(annotation, type) and annotation.__module__.startswith("pydantic.")
-        if is_of_pydantic and annotation.__name__ in _VALIDATED_TYPES:
-            annotation, implied = _VALIDATED_TYPES[annotation.__name__]
+        if is_of_pydantic and annotation.__name__ in VALIDATED_TYPES:
+            annotation, implied = VALIDATED_TYPES[annotation.__name__]
             limits = implied | limits
         elif annotation is str:
             limits = self._string_limits | limits

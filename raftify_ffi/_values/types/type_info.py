@@ -86,6 +86,12 @@ def repeats(info: seen.Type, category: type[seen.Type]) -> bool:
     return any(isinstance(inner, category) for one in collections for inner in all_types(one))
 
 
+def patterns_in_models(info: seen.Type) -> list[seen.StrType]:
+    """Returns the strings within the models of a type that have a pattern."""
+    within = [one for model in all_types(info) if isinstance(model, ModelType) for one in all_types(model)]
+    return [one for one in within if isinstance(one, seen.StrType) and one.pattern is not None]
+
+
 def slow_patterns_in(info: seen.Type) -> list[seen.StrType]:
     """Returns the strings within the models of a type that have a slow pattern (`patterns.py`)."""
     return [one for model in all_types(info) if isinstance(model, ModelType) for one in slow_strings(model)]

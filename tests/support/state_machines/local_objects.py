@@ -71,8 +71,8 @@ USES = {
 }
 IN_FORMAT_8 = {name: in_format_8 for name, (_, in_format_8, _) in USES.items()}
 IN_FORMAT_9 = {name: in_format_9 for name, (_, _, in_format_9) in USES.items()}
-#: A direct call has the newest format, but stores no named zone.
-IN_DIRECT_CALL = IN_FORMAT_9 | {name: IN_FORMAT_8[name] for name in USES if name.startswith("named zone")}
+#: A direct call has the newest format, which checks every pattern, but it stores no named zone.
+IN_DIRECT_CALL = IN_FORMAT_9 | {name: IN_FORMAT_8[name] for name in USES if name.startswith(("named zone", "slow"))}
 
 
 def outcome(name, cls=Scratch):

@@ -12,7 +12,7 @@ from raftify_ffi import Datastore, Replicated, Table, command
 from support.polling import TIMEOUT
 from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
-from support.state_machines.local_objects import IN_DIRECT_CALL, USES, Scratch, outcome
+from support.state_machines.local_objects import IN_DIRECT_CALL, IN_FORMAT_9, USES, Scratch, outcome
 
 each_use = pytest.mark.parametrize("name", USES)
 
@@ -86,8 +86,8 @@ def test_a_direct_call_has_the_newest_format_while_another_thread_runs_an_older_
 
 @pytest.mark.parametrize("name", [name for name in USES if name != "nan alarm outside a command"])
 def test_a_datastores_tables_and_commands_have_the_newest_format_on_a_worker_thread(name):
-    _, _, in_format_9 = USES[name]
-    assert on_worker(outcome, name, ScratchStore) == outcome(name, ScratchStore) == in_format_9
+    expected = "InvalidArgument" if name == "slow pattern" else IN_FORMAT_9[name]
+    assert on_worker(outcome, name, ScratchStore) == outcome(name, ScratchStore) == expected
 
 
 def test_a_local_table_rejects_a_shorter_bound_only_in_an_older_entry():

@@ -1,4 +1,4 @@
-"""The patterns of models take linear time, and accept the same strings as before."""
+"""The patterns of models take linear time. pydantic checks them before a call is logged, and older entries replay as before."""
 
 import json
 import random
@@ -14,6 +14,7 @@ from pydantic import BaseModel, Field, create_model
 from raftify_ffi import InvalidArgument, Refused, Replicated, Since, command, query
 from raftify_ffi._classes.definition.description import MethodDescription, ParameterDescription
 from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._model.prepare import PrepareBatch, Proposal
 from raftify_ffi._old_data.slow_patterns import is_slow
 from raftify_ffi._values.types.type_info import slow_patterns_in
 from raftify_ffi._values.types.type_text import type_of
@@ -45,9 +46,19 @@ def model_with(pattern):
     return create_model("Model", name=(str, Field(pattern=pattern)))
 
 
+def call_with(value):
+    """Returns a call that no caller has checked."""
+    return msgpack.encode(["Holder", 1, "put", {"value": value}])
+
+
 def put(replica, value):
-    """Applies a call that no caller has checked."""
-    replica.apply(msgpack.encode(["Holder", 1, "put", {"value": value}]))
+    replica.apply(call_with(value))
+
+
+def verdict_on(replica, value, format=10):
+    batch = PrepareBatch([Proposal(call_with(value), None)], 0.0, 1, format, False, 0, lambda: None)
+    (verdict,) = replica.machine.judge(batch, lambda _: False)
+    return verdict
 
 
 @pytest.mark.parametrize(
@@ -59,7 +70,7 @@ def put(replica, value):
         (Team, Team(lead=LONG, roles={LONG: (1, LONG)})),
     ],
 )
-@pytest.mark.parametrize("format", [8, 9])
+@pytest.mark.parametrize("format", [8, 9, 10])
 def test_a_long_valid_value_is_accepted(annotation, value, format):
     holder = holder_of(annotation)
     replica = Replica(holder, format=format)
@@ -77,17 +88,66 @@ def test_a_long_valid_value_is_accepted(annotation, value, format):
         (Team, {"lead": None, "roles": {"ann!": [1, "ann"]}}),
     ],
 )
-def test_callers_and_nodes_reject_an_invalid_value_with_the_text_of_format_8(annotation, value):
+def test_older_entries_reject_an_invalid_value_with_one_text(annotation, value):
     holder = holder_of(annotation)
     texts = set()
     for format in (8, 9):
         with pytest.raises(Refused, match="matching regex") as refused:
             put(Replica(holder, format=format), value)
         texts.add(str(refused.value))
+    assert len(texts) == 1
 
-    with pytest.raises(InvalidArgument) as invalid:
+    with pytest.raises(InvalidArgument, match="should match pattern"):
         signature_of(holder.put).write((value,), {})
-    assert texts == {str(invalid.value)}
+    assert "should match pattern" in str(verdict_on(Replica(holder), value))
+
+
+@pytest.mark.parametrize(
+    ("pattern", "valid", "invalid"),
+    [
+        (r"^[a-z]+$", "ann", "ann\n"),
+        (r"^\p{Lu}\w+$", "Émile", "émile"),
+        (r"^(?i:[a-z]+-?)+$", LONG, LONG + "!"),
+        (r"^(/[a-z]{1,255}){1,64}$", "/a/b", "a"),
+        (re.compile(r"^(?!admin)"), "ann", "admin"),
+    ],
+)
+@pytest.mark.parametrize("is_in_model", [True, False])
+def test_from_format_10_only_the_leader_checks_a_command(pattern, valid, invalid, is_in_model):
+    holder = holder_of(model_with(pattern) if is_in_model else Annotated[str, Field(pattern=pattern)])
+    valid, invalid = ({"name": text} if is_in_model else text for text in (valid, invalid))
+    replica = Replica(holder, format=10)
+
+    assert replica.machine.judges_all_commands
+    assert verdict_on(replica, valid) == call_with(valid)
+    assert verdict_on(replica, invalid).code == "raftify.wrong_call"
+    assert verdict_on(replica, invalid, format=9) == call_with(invalid)
+    put(replica, invalid)  # another leader's pydantic may have accepted it
+
+
+def test_a_class_without_patterns_needs_no_verdicts():
+    model = create_model("Model", count=(int, Field(gt=0)), name=(str, Field(max_length=5)))
+    assert not Replica(holder_of(model)).machine.judges_all_commands
+
+
+def test_the_leader_checks_the_calls_of_parts_and_of_older_callers():
+    class Inner(Replicated):
+        count: int = 0
+
+        @command
+        def add(self, signup: Signup, note: Annotated[str, Since(2)] = "") -> None:
+            pass
+
+    class Outer(Replicated, version=2):
+        inners: dict[str, Inner]
+
+        def __init__(self) -> None:
+            self.inners = {}
+
+    calls = [msgpack.encode(["Inner", 1, "add", {"signup": {"name": name}}, ["inners", "a"]]) for name in ("ann", "!")]
+    batch = PrepareBatch([Proposal(call, None) for call in calls], 0.0, 2, 10, False, 0, lambda: None)
+    valid, invalid = Replica(Outer, format=10).machine.judge(batch, lambda _: False)
+    assert valid == calls[0] and "should match pattern" in str(invalid)
 
 
 def test_a_long_invalid_value_is_rejected():

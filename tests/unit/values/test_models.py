@@ -290,14 +290,16 @@ def test_the_cli_sends_fields_by_name() -> None:
         (pydantic.NaiveDatetime, datetime(2027, 1, 1), datetime(2027, 1, 1, tzinfo=UTC)),
     ],
 )
-async def test_constraints_apply_only_to_arguments(annotation: Any, valid: Any, invalid: Any) -> None:
+async def test_the_constraints_of_a_deterministic_class_apply_only_to_arguments(
+    annotation: Any, valid: Any, invalid: Any
+) -> None:
     model = create_model("Model", value=(annotation, ...))
     holder = holder_of(model)
     replica = Replica(holder)
     replica.call(holder.put, model(value=valid))
 
     bypassed = model.model_construct(value=invalid)
-    with pytest.raises(InvalidArgument, match=r"at `\$.value.value"):
+    with pytest.raises(InvalidArgument, match=r"at `\$.value.value|`Model.value` is invalid"):
         replica.call(holder.put, bypassed)
 
     replica.state.values["a"] = bypassed

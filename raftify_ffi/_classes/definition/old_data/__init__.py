@@ -1,0 +1,1 @@
+"""What only the log entries of older library formats need."""
