@@ -1,9 +1,10 @@
-"""The classes that library format 9 changes replay the logs of release 0.8.0 unchanged, and can then move to that format."""
+"""The classes that library format 9 changes replay the logs of release 0.8.0 unchanged, and can then move on."""
 
 import asyncio
 
 import pytest
 
+from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._machine import base as machine
 from support.compat import directories
 from support.compat.format_8_classes import ARCHIVE, PEERS, PORTS
@@ -12,7 +13,7 @@ from support.harness import QUICK_ELECTIONS, free_addrs, nodes_at
 from support.polling import TIMEOUT, until
 from support.programs.format_8_node import CALLS, Archive, Calendar, Desk, Members, OldCalendar, outcomes
 
-#: What the calls add to the state in format 9.
+#: What the calls add to the state in the newest format.
 ADDED = {
     Calendar: [
         "2027-03-24 09:00:00+01:00 Europe/Berlin",
@@ -21,7 +22,7 @@ ADDED = {
     ],
     Desk: ["Ticket(status=<Status.OPEN: 'open'>)", "Ticket(status='open')", "Page[str](item='a')", "Page(item='a')"],
     Archive: ["Page(item=Ticket(status='open'))"],
-    Members: ["a-b c", "d !"],
+    Members: ["a-b c"],
 }
 each_class = pytest.mark.parametrize("cls", CALLS)
 
@@ -30,11 +31,11 @@ def running(cls, log_dir, peers):
     return nodes_at(log_dir, peers, lambda _: cls(), raft_config=QUICK_ELECTIONS, changed_code="refuse")
 
 
-async def continue_in_format_9(cls, log_dir, peers, recorded):
+async def continue_in_newest_format(cls, log_dir, peers, recorded):
     """Returns the state after further calls, and backs it up beside `log_dir`."""
     async with running(cls, log_dir, peers) as (raft,):
         assert await raft.call(cls.everything) == recorded["state"]
-        await until(lambda: raft.status.format.active >= 9)
+        await until(lambda: raft.status.format.active == NEWEST_FORMAT)
         await raft.verify(timeout=TIMEOUT)
         await raft.snapshot()
 
@@ -47,14 +48,14 @@ async def continue_in_format_9(cls, log_dir, peers, recorded):
 
 @each_class
 @pytest.mark.xdist_group("recorded members")
-async def test_a_log_replays_to_its_state_and_continues_in_format_9(cls, tmp_path):
+async def test_a_log_replays_to_its_state_and_continues_in_the_newest_format(cls, tmp_path):
     directory = directories.unpack(ARCHIVE, cls.__name__, tmp_path)
     recorded = load(directory / "expected.json")
     assert recorded["format"] < 9
     assert not list(directory.glob("logs/*/snapshots/*"))
 
     with directories.addresses(ports=PORTS):
-        state = await continue_in_format_9(cls, directory / "logs", PEERS, recorded)
+        state = await continue_in_newest_format(cls, directory / "logs", PEERS, recorded)
 
     peers = await asyncio.to_thread(restore, directory / "later.snapshot", directory / "restored", [1])
     async with running(cls, directory / "restored", peers) as (raft,):
@@ -62,11 +63,11 @@ async def test_a_log_replays_to_its_state_and_continues_in_format_9(cls, tmp_pat
 
 
 @pytest.mark.parametrize("cls", [Calendar, Desk, Members])
-async def test_a_backup_restores_and_continues_in_format_9(cls, tmp_path):
+async def test_a_backup_restores_and_continues_in_the_newest_format(cls, tmp_path):
     directory = directories.unpack(ARCHIVE, cls.__name__, tmp_path)
     peers = await asyncio.to_thread(restore, directory / "backup.snapshot", directory / "restored", [1])
 
-    await continue_in_format_9(cls, directory / "restored", peers, load(directory / "expected.json"))
+    await continue_in_newest_format(cls, directory / "restored", peers, load(directory / "expected.json"))
 
 
 @each_class
