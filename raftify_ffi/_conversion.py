@@ -119,6 +119,7 @@ class ConvertingMachine(DatastoreMachine):
         if self._is_unconverted:
             self._unbind()  # a deterministic state replaces contents if an abandoned start is repeated
             self._calls.enter(interface)
+        self.watched = self.named_changes if self._is_unconverted else self.read_sets
 
     def open_added_fields(self, new: Interface) -> Steps:
         if self._is_unconverted:

@@ -42,7 +42,7 @@ class FastQueries:
             key = query.key
             if not key or last_fast_run.get(key, 0.0) > query.begun:
                 continue
-            if query.seconds < _FAST_QUERY_S:
+            if query.seconds < _FAST_QUERY_S and query.result is not None:  # an abandoned query ends early
                 if len(last_fast_run) >= _MAX_REMEMBERED_QUERIES:
                     last_fast_run.clear()
                 last_fast_run[key] = query.begun

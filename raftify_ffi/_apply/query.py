@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
 from contextvars import Context
 from time import monotonic
 from typing import Any, Final
@@ -10,6 +9,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from .._model.call_format import name_of_call
+from .._model.isolation import Frozen, Work
 from .decimal_context import DecimalContext
 from .query_ticket import NO_DEADLINE, Ticket
 
@@ -18,9 +18,6 @@ from .query_ticket import NO_DEADLINE, Ticket
 _LARGE_RESULT_BYTES: Final = 1 << 20
 #: The event loop may be blocked or gone, so no query waits longer than this for its turn.
 _MAX_TURN_WAIT_S: Final = 5.0
-
-#: Runs an encoded query. It calls its second argument, if not None, once it has finished reading the state.
-Work = Callable[[bytes, Callable[[], None] | None], bytes | None]
 
 
 class GivenUp(Exception):
@@ -61,6 +58,10 @@ class Query(Struct, eq=False):
     is_taken: bool = False
     #: What `FastQueries` knows it by. Empty if it is too large for that.
     key: bytes = b""
+    #: The engine's token if it is the run of a watch whose store has `Isolation`. Otherwise 0.
+    watch: int = 0
+    #: The state that it reads once it is taken, unless commands wait for it.
+    frozen: Frozen | None = None
 
     has_turn: bool = False
     #: When it began, and how long it took.
@@ -79,11 +80,15 @@ class Query(Struct, eq=False):
     def is_waiting(self) -> bool:
         return not (self.is_taken or self.future.done())
 
+    def can_be_shared(self) -> bool:
+        """Returns whether its result will reflect every command that has been applied so far."""
+        return not self.future.done() and (not self.is_taken or self.frozen is None or self.frozen.is_current)
+
     def run_on_thread(self) -> None:
         self.begun = monotonic()
         try:
             self.context.run(self.environment.decimal_context.enter)
-            self.result = self.context.run(self.work, self.data, self._begin_encoding)
+            self.result = self.context.run(self.work, self.data, self._begin_encoding, self.frozen)
         except BaseException as error:
             if not self.is_given_up:  # the traceback would keep the discarded result in a reference cycle
                 self.error = error
@@ -99,7 +104,7 @@ class Query(Struct, eq=False):
         self.begun = monotonic()
         try:
             self.context.run(self.environment.decimal_context.enter)
-            self.result = self.context.run(self.work, self.data, None)
+            self.result = self.context.run(self.work, self.data, None, self.frozen)
         except KeyboardInterrupt:
             raise
         except BaseException as error:

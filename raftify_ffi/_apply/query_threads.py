@@ -10,9 +10,9 @@ Queries that arrive together are sent to one thread together, because waking a t
 queries do. If one of them is slow, the rest move to other threads. `QueryQueue` decides their order, and
 `ThreadLimit` how many run at once.
 
-Nothing is applied while a query runs, because it must see a consistent state. But commands wait only for a limited
-time. After that they proceed, and the query is abandoned: its caller gets an error, and although the query keeps
-running, its result is discarded.
+A store with `Isolation` gives a query a frozen state, so commands do not wait for it. In any other store, nothing is
+applied while a query runs. But commands wait only for a limited time. After that they proceed, and the query is
+abandoned: its caller gets an error, and although the query keeps running, its result is discarded.
 
 Invariant: every result reflects the state at a single index.
 """
@@ -25,10 +25,11 @@ from collections.abc import Callable
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from .._errors import Closed, RaftError, Refused
 from .._ffi.logs import NodeLog
+from .._model.isolation import Frozen, Isolation
 from .._util.allocator import release_free_memory
 from .._util.threads import start_daemon, tell
 from .decimal_context import DecimalContext
@@ -64,12 +65,12 @@ def _by_ticket(queries: list[Query]) -> list[Group[Query]]:
     return [(ticket, list(group)) for ticket, group in groupby(queries, _ticket_of)]
 
 
-def _mark_as_taken(groups: list[Group[Query]]) -> list[Query]:
+def _mark_as_taken(groups: list[Group[Query]], frozen: Frozen | None) -> list[Query]:
     """Returns the queries that still waited. One that several callers share appears once, with its first ticket."""
     queries = []
     for ticket, group in groups:
         for query in filter(Query.is_waiting, group):
-            query.ticket, query.is_taken = ticket, True
+            query.ticket, query.is_taken, query.frozen = ticket, True, frozen
             queries.append(query)
     return queries
 
@@ -153,6 +154,7 @@ class QueryThreads:
         damage: Callable[[], RaftError | None],
         explain: Callable[[RaftError], RaftError],
         log: NodeLog,
+        isolation: Isolation[Any] | None = None,
     ) -> None:
         #: How long commands wait for a query, in seconds.
         self._patience = patience
@@ -162,6 +164,7 @@ class QueryThreads:
         #: Adds the reason to a `Closed` error if the node has failed.
         self._explain = explain
         self._log = log
+        self.isolation = isolation
         self._loop = asyncio.get_running_loop()
         self.environment = QueryEnvironment(decimal_context)
         self._fast_queries = FastQueries()
@@ -177,8 +180,9 @@ class QueryThreads:
         self._idle: list[_Thread] = []
         #: The abandoned queries that still occupy a thread, although they have had `patience` seconds to finish.
         self._lost: set[Query] = set()
-        #: Queries that are reading the store concurrently with the event loop.
+        #: Queries that run concurrently with the event loop: on the store itself, and on a frozen state.
         self.reading: set[Query] = set()
+        self._isolated: set[Query] = set()
         #: Resolved when `reading` becomes empty.
         self._unread: asyncio.Future[None] | None = None
         self.is_stopped = False
@@ -241,16 +245,20 @@ class QueryThreads:
     def _run_on_loop(self, queries: list[Query]) -> None:
         """Runs as many of the queries as the event loop has time for, and at least one."""
         ends = time.monotonic() + _BLOCKING_WAIT_S
-        started = []
+        started, frozen = [], self._current_state()
         try:
             for query in filter(Query.is_waiting, queries):
                 started.append(query)
+                query.frozen = frozen
                 query.run_on_loop()
                 self._fast_queries.ran_on_loop(query)
                 if time.monotonic() > ends:
                     break
         finally:  # also after Ctrl-C
             self._settle([query for query in started if query.has_ended])
+
+    def _current_state(self) -> Frozen | None:
+        return None if self.isolation is None else self.isolation.current()
 
     def _flush_soon(self) -> None:
         if not self._is_due:
@@ -271,6 +279,8 @@ class QueryThreads:
             return
         if self.environment.encoding.locked():
             return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
+        if self._isolated and self.isolation is not None and not self.isolation.has_room():
+            return
 
         if self._resume_timer is not None:
             self._resume_timer.cancel()
@@ -285,7 +295,7 @@ class QueryThreads:
             else:
                 self._hand_over(thread, self._take(_MAX_BATCH_QUERIES), _BLOCKING_WAIT_S)
         elif not self._threads:  # no thread could be started, so this one stands in
-            for query in _mark_as_taken(self._take(1)):
+            for query in _mark_as_taken(self._take(1), self._current_state()):
                 query.run_on_thread()
                 self._settle([query])
         elif len(self._lost) == len(self._threads):
@@ -325,7 +335,7 @@ class QueryThreads:
 
     def _hand_over(self, thread: _Thread, groups: list[Group[Query]], seconds: float) -> None:
         """Passes queries to the thread, and waits up to `seconds` for it to finish."""
-        queries = _mark_as_taken(groups)
+        queries = _mark_as_taken(groups, self._current_state())
         if not queries:
             self._idle.append(thread)
             return
@@ -358,10 +368,14 @@ class QueryThreads:
 
     def _continue_in_background(self, thread: _Thread, query: Query) -> None:
         thread.query = query
-        self.reading.add(query)
+        if query.frozen is None or self.isolation is None:
+            self.reading.add(query)
+        else:
+            self._isolated.add(query)
+            self.isolation.keep(query.frozen, query.watch)
         if query.ticket.is_rerun:
             self._limit.rerun_is_slow(thread.detached_at)
-        # Once its caller stops waiting for the query, commands need not wait for it either.
+        # Once its caller stops waiting for the query, commands need not wait for it either, and its state is freed.
         query.future.add_done_callback(partial(self._caller_left, query))
 
     # ---- results -----------------------------------------------------------------------------------------------------
@@ -378,13 +392,19 @@ class QueryThreads:
             self._idle.append(thread)
         if query is not None:
             self._lost.discard(query)
-            self.reading.discard(query)
+            self._end_reading(query)
             self._settle([query])
             self._queue.charge(query.ticket, query.seconds)
             self._adjust_limit(thread, query)
         if self._queue:
             self._flush_soon()
         self._free()
+
+    def _end_reading(self, query: Query) -> None:
+        self.reading.discard(query)
+        if query in self._isolated and self.isolation is not None:
+            self._isolated.remove(query)
+            self.isolation.release(query.frozen)
 
     def _adjust_limit(self, thread: _Thread, ended: Query) -> None:
         if ended.ticket.is_rerun:
@@ -444,10 +464,12 @@ class QueryThreads:
 
     def _give_up(self, query: Query) -> bool:
         """Abandons the query so that commands can proceed. Returns False if it is already encoding its result."""
-        if query not in self.reading or not query.give_up():
+        if (query not in self.reading and query not in self._isolated) or not query.give_up():
             return False
-        self.reading.discard(query)
+        self._end_reading(query)
         self._free()
+        if self._queue:
+            self._flush_soon()
         return True
 
     def _give_up_all(self) -> None:
@@ -468,11 +490,11 @@ class QueryThreads:
 
     def stop(self) -> None:
         """Stops the threads and stops waiting for queries. A busy thread exits when its query finishes."""
-        for query in (*self._queue.clear(), *self.reading):
+        for query in (*self._queue.clear(), *self.reading, *self._isolated):
             query.fail(self._closed())
+            self._end_reading(query)
         if self._resume_timer is not None:
             self._resume_timer.cancel()
-        self.reading.clear()
         self._free()
         self.end_threads()
 

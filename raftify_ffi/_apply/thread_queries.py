@@ -22,8 +22,7 @@ class ThreadQueries(Queries):
         super().__init__(node, query, applier, log)
         assert applier.scheduler.threads is not None
         self._threads = applier.scheduler.threads
-        #: The unfinished queries, by their bytes. The state cannot change while one of them runs, so an equal query
-        #: shares its result instead of building a copy.
+        #: The unfinished queries, by their bytes. An equal query shares the result instead of building a copy.
         self._shared: dict[bytes, Query] = {}
 
     def _add(self, ticket: Ticket, data: bytes) -> None:
@@ -47,7 +46,8 @@ class ThreadQueries(Queries):
         passed, new = [], []
         for token, (ticket, data) in self._waiting.items():
             query = self._shared.get(data)
-            if query is None or query.future.done():
+            records_reads = ticket.is_rerun and self._threads.isolation is not None
+            if query is None or records_reads or not query.can_be_shared():
                 query = self._new_query(ticket, data)
                 self._shared[data] = query
                 new.append(query)
@@ -71,7 +71,10 @@ class ThreadQueries(Queries):
 
     def _new_query(self, ticket: Ticket, data: bytes) -> Query:
         future = self._loop.create_future()
-        return Query(self._query, "", b"", data, self._threads.environment, future, copy_context(), ticket)
+        query = Query(self._query, "", b"", data, self._threads.environment, future, copy_context(), ticket)
+        if ticket.is_rerun and (isolation := self._threads.isolation) is not None:
+            query.work, query.watch = isolation.watch_work(ticket.token), ticket.token
+        return query
 
     def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any]) -> None:
         shared = self._shared.get(query)

@@ -76,6 +76,11 @@ class MemoryPlan:
         return min(self.total // 64, 64 * MIB)
 
     @property
+    def read_sets(self) -> int:
+        """What the watches of a datastore have read. It has no kit, so this is part of `histories`."""
+        return self.histories
+
+    @property
     def cached_results(self) -> int:
         """The part of `bookkeeping` for the results that sessions keep for retries."""
         return min(self.total // 64, 16 * MIB)

@@ -9,6 +9,7 @@ import msgspec
 
 from .._apply.faults import LocalFault, is_node_fault
 from .._bridge.recording import Recording
+from .._capacity.plan import NodePlan
 from .._classes.definition.format_markers import Derived
 from .._classes.definition.interface import Interface, in_format
 from .._classes.definition.replicated import Replicated, check_fields
@@ -38,6 +39,8 @@ from .._model.prepare import PrepareBatch, Proposal, Verdict
 from .._model.store_interface import Prepare
 from .commands.batch import BatchRun, Rejection, has_alarm_handler
 from .indexes.building import build_indexes, duplicates_notice
+from .queries.isolation import QueryIsolation
+from .queries.watches import Watches
 from .releases.advice import other_outcome_text, possible_rename_text
 from .releases.compatibility import Compatibility
 from .releases.merging import Edit, as_recorded
@@ -69,10 +72,13 @@ class DatastoreMachine(Machine, Prepare):
     #: These belong to the binding.
     _measured: _Measured | None = None
     compatibility: Compatibility
+    isolation: QueryIsolation
+    read_sets: Watches
 
     def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
         super().__init__(state, is_blank=is_blank)
         self.prepare_step = self
+        self.isolation = QueryIsolation(self)
         #: The applied index at the last snapshot or restore. Restoring a backup makes it jump.
         self._reached_index = 0
         self.facts = self._class_facts = datastore_facts(self.facts, self._datastores)
@@ -94,9 +100,21 @@ class DatastoreMachine(Machine, Prepare):
 
     def _unbind(self) -> None:
         self._binding = self._measured = None
+        self.isolation.reset()
 
     def _measured_state(self) -> Replicated:
         return self._measured or self.state
+
+    def use_plan(self, plan: NodePlan) -> None:
+        super().use_plan(plan)
+        self.watched = self.read_sets = Watches(plan.memory.read_sets)
+
+    def _work_in_use(self) -> int:
+        return super()._work_in_use() + self.isolation.memory()
+
+    def enter(self, interface: Interface, state: Any) -> None:
+        self.isolation.reset()
+        super().enter(interface, state)
 
     def admin_source(self) -> Source:
         return DatastoreSource(self.interface, self.binding)
@@ -192,7 +210,7 @@ class DatastoreMachine(Machine, Prepare):
         self._check_owner()
         self.raise_format(format)
         moment, size, contents = self.moment, self.size, binding.contents
-        version = self.interface.version
+        version, isolation, read_sets = self.interface.version, self.isolation, self.read_sets
 
         def apply(data: bytes) -> bytes:
             moment.index, moment._term, time_us = next(positions)
@@ -205,6 +223,8 @@ class DatastoreMachine(Machine, Prepare):
                 entry = decode_entry(data)
                 if entry.version != version:
                     raise LocalFault(other_outcome_text(self.interface.name, version, entry.version))
+                isolation.before_apply(entry, len(data))
+                read_sets.before_apply(contents, entry)
                 contents.apply(entry)
                 if entry.schema is not None:
                     self._use_schema(binding, version)
@@ -225,6 +245,7 @@ class DatastoreMachine(Machine, Prepare):
 
     def _use_schema(self, binding: Binding, version: int) -> None:
         """Called whenever the recorded schema has changed. A conflict fails only the calls that meet it."""
+        self.isolation.reset()
         found = self.compatibility = Compatibility(self.declared, version, binding.contents.schema)
         binding.use_schema(found.schema, found.unusable_fields(is_starting=self.is_starting))
         self._measured = _Measured()  # the ledger then finds the added tables and their indexes

@@ -118,7 +118,7 @@ class CallApplier:
             if watches_rows and row_check.log.uses:
                 row_check.after_command(command, state)
             if moment._changed is not None:
-                machine.watched.ran(signature)
+                machine.named_changes.ran(signature)
             if (
                 len(attributes) != machine.attribute_count
                 and (strays := machine.remove_undeclared())
@@ -149,7 +149,7 @@ class CallApplier:
             if machine.interface.format >= REFUSED_SUBCLASS_FORMAT:
                 error._include_subclass()
             if machine.moment._changed is not None:
-                machine.watched.ran(signature)
+                machine.named_changes.ran(signature)
         if isinstance(error, MemoryError) and has_memory():
             own_signature = signature.signature if isinstance(signature, PartMethod) else signature
             raise_out_of_memory(error, own_signature, arguments, machine.interface.format, machine.work.plan)

@@ -27,7 +27,7 @@ from .._errors import Refused
 from .._formats import ADMIN_PREFIX
 from .._tables.index_markers import quoted
 from .admin_source import Source, StoredIndex, StoredTable
-from .base import Machine
+from .view import QuerySource
 
 #: A page ends with the row that reaches this size.
 _MAX_PAGE_BYTES: Final = 256 << 10
@@ -38,17 +38,17 @@ _decode_read: Final = msgpack.Decoder(Read).decode
 _Found = tuple[bytes, bytes, bytes]
 
 
-def answer_admin_query(machine: Machine, data: bytes) -> bytes:
+def answer_admin_query(source: QuerySource, data: bytes) -> bytes:
     """The data must start with `ADMIN_PREFIX`."""
     try:
         call = _decode_read(memoryview(data)[len(ADMIN_PREFIX) :])
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         raise wrong_call(f"the library has no such query for admins: {error}") from None
 
-    interface = machine.interface
-    if not machine.has_begun:
+    interface = source.interface
+    if not source.has_begun:
         raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
-    return msgpack.encode(_answer(interface, machine.admin_source(), call))
+    return msgpack.encode(_answer(interface, source.admin_source(), call))
 
 
 def _answer(interface: Interface, source: Source, call: Read) -> Listing | Page | bytes | None:

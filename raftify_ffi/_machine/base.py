@@ -38,9 +38,10 @@ from .._formats import ADMIN_PREFIX, INTERNAL_PREFIX, NEWEST_FORMAT
 from .._migrations.activation import Activation
 from .._model.call_format import is_call
 from .._model.digests import StateDigest
+from .._model.isolation import Ended
 from .._model.status import ShareStatus
 from .._model.store import Applied, placed
-from .._model.store_interface import Apply, Batch, Digests, Quota, Store
+from .._model.store_interface import Apply, Batch, Digests, Quota, Store, WatchIndex
 from .._model.store_kind import CLASS_PREFIX
 from .._model.store_requests import ENTRY_POSITION
 from .._values.stepwise import Steps
@@ -67,7 +68,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
     digest_version = DIGEST_VERSION
     in_memory = True
     work: WorkShare
-    watched: Watched
+    watched: WatchIndex
     #: Exists once there is a state.
     dispatcher: Dispatcher
 
@@ -112,7 +113,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
         self.activation = Activation(self, self.moment)
         self.digests = self.quota = self
-        self.watched = Watched(lambda: self.interface, self.moment)
+        self.watched = self.named_changes = Watched(lambda: self.interface, self.moment)
         self._digests = ClassDigests(self.new_walk)
         self.size = StateSize(self._measured_state, lambda: self.moment.index)
         self.limits = Limits(self.size.accounts, self.size, lambda *change: self.node_host.note_prefix_quota(*change))
@@ -176,8 +177,8 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
         return PartMethod(target, signature, self.moment, path)
 
-    def query(self, data: bytes, ended: Callable[[], None] | None = None) -> bytes:
-        return answer_query(self, data, ended)
+    def query(self, data: bytes, ended: Ended = None, frozen: Any = None) -> bytes:
+        return answer_query(self, frozen or self, data, ended)
 
     def use_plan(self, plan: NodePlan) -> None:
         self.work = WorkShare(plan.memory)
@@ -187,9 +188,12 @@ class Machine(Store, Digests, Quota, ShareOwner):
         work, quota = self.work, self.size.limit
         return [
             ShareStatus("memory", "state", with_headroom(quota or work.plan.state_quota), self.state_size()),
-            ShareStatus("memory", "work", work.plan.work, work.used),
+            ShareStatus("memory", "work", work.plan.work, self._work_in_use()),
             ShareStatus("memory", "histories", work.plan.histories, self.size.accounts.history_bytes()),
         ]
+
+    def _work_in_use(self) -> int:
+        return self.work.used
 
     def release_state(self) -> None:
         # A reference cycle keeps the machine and its parts alive, so each must drop what it holds of the state.
@@ -339,7 +343,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.dispatcher = Dispatcher(interface, self.versions, self.moment, self.part_methods)
         self.part_methods.clear()
         self.query_routes = Recent()
-        self.watched.forget()
+        self.named_changes.forget()
         self.limits.eviction.forget_sweeps()
         self._digests.abandon_pass()
         self.size.written += COMMAND_OVERHEAD_BYTES

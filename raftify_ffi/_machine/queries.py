@@ -1,8 +1,7 @@
 """Answers queries to a state machine written as a class. Queries are encoded as calls, like commands in the log."""
 
-from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import msgpack
@@ -29,17 +28,19 @@ from .._context.moment import RUNNING
 from .._errors import ApplyError, Refused, apply_error
 from .._formats import ADMIN_PREFIX
 from .._model.call_format import EncodedCall, read_call, split_expected
+from .._model.isolation import Ended
 from .dispatch import resolve
-from .view import MachineView
+from .view import MachineView, QuerySource
 
 _encode: Final = msgpack.Encoder().encode
 
 
 def _run_query(
     machine: MachineView,
+    source: QuerySource,
     signature: Signature | PartMethod,
     arguments: bytes | msgspec.Raw,
-    ended: Callable[[], None] | None,
+    ended: Ended,
 ) -> bytes:
     """Runs a query, and calls `ended` once it no longer needs the state."""
     RUNNING.asks = True
@@ -47,7 +48,10 @@ def _run_query(
     try:
         if len(arguments) >= machine.judged_command_size:
             reservation.grow_to(f"one call to {signature.where}", query_memory(arguments, machine.work.limit))
-        answer = signature.ask(machine.state, arguments, ended)
+        if source is not machine:  # a query cannot change a frozen state, but the last one may have cached a value
+            source.forget_strays()
+            return signature.run(source.state, arguments, ended)
+        answer = signature.ask(source.state, arguments, ended)
     except Refused as error:
         error._include_subclass()
         raise
@@ -55,7 +59,7 @@ def _run_query(
         RUNNING.asks, RUNNING.reservation = False, None
         if reservation.held:
             reservation.share.end_turn()
-    machine.forget_strays()  # no command runs until the result is ready
+    source.forget_strays()  # no command runs until the result is ready
     return answer
 
 
@@ -64,15 +68,17 @@ def answer_local_query(
     interface: Interface,
     signature: Signature | PartMethod,
     arguments: bytes,
-    ended: Callable[[], None] | None,
+    ended: Ended,
+    frozen: Any,
 ) -> bytes | None:
     """Runs this node's own call of a query of that interface, or returns None if another version has become active.
     Exceptions from the query are raised in the form that a client would receive.
     """
-    if machine.interface is not interface:
+    source = frozen or machine
+    if source.interface is not interface:
         return None
     try:
-        return _run_query(machine, signature, arguments, ended)
+        return _run_query(machine, source, signature, arguments, ended)
     except Refused as error:
         raise apply_error(error.to_text(), committed=False) from None
     except Exception as error:
@@ -81,21 +87,21 @@ def answer_local_query(
 
 
 def answer_query(
-    machine: MachineView, data: bytes, ended: Callable[[], None] | None, is_wrapped: bool = False
+    machine: MachineView, source: QuerySource, data: bytes, ended: Ended, is_wrapped: bool = False
 ) -> bytes:
-    """Answers a query from the current state. Any exception is sent to the caller."""
+    """Answers a query. Any exception is sent to the caller."""
     if not is_wrapped and (wrapped := unwrap_query(data)) is not None:
-        prefix = result_prefix(machine.state.raft, machine.node_host.repair_index())
-        return prefix + answer_query(machine, wrapped, ended, True)
+        prefix = result_prefix(source.state.raft, machine.node_host.repair_index())
+        return prefix + answer_query(machine, source, wrapped, ended, True)
     try:
         expected, call = split_expected(data)
         asked = read_call(call)
     except (ValueError, RecursionError, msgspec.MsgspecError) as error:
         if not is_wrapped and data.startswith(ADMIN_PREFIX):  # the engine checks the role only for the first bytes
-            return machine.node_host.answer_admin_query(data)
+            return machine.node_host.answer_admin_query(source, data)
         raise wrong_call(f"a query must be encoded as [class, version, query, arguments]: {error}") from None
-    interface = machine.interface
-    if not machine.has_begun:
+    interface = source.interface
+    if not source.has_begun:
         raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
     if asked.cls == LIBRARY:
         if asked.name != "interface":
@@ -107,10 +113,10 @@ def answer_query(
             machine.part_methods.keep(key, method := _of_part(machine, asked), len(path))
         if expected:
             machine.versions.check_result_fields(f"{method.target.name}.{asked.name}", method.signature, expected)
-        return _run_query(machine, method, asked.arguments, ended)
+        return _run_query(machine, source, method, asked.arguments, ended)
     if asked.cls != interface.name and asked.cls not in base_names(interface.cls):
         raise wrong_call(f"the state machine of this cluster is {interface.name}, but the query is for {asked.cls}")
-    return _run_query(machine, _signature(machine, asked), asked.arguments, ended)
+    return _run_query(machine, source, _signature(machine, interface, asked), asked.arguments, ended)
 
 
 def _description(machine: MachineView, path: bytes) -> Description:
@@ -149,11 +155,10 @@ def _of_part(machine: MachineView, asked: EncodedCall) -> PartMethod:
     return machine.of_part(target, signature, None)
 
 
-def _signature(machine: MachineView, asked: EncodedCall) -> Signature:
+def _signature(machine: MachineView, interface: Interface, asked: EncodedCall) -> Signature:
     """Returns the query's signature in the active version. Raises if this node can tell that the caller expects a
     different signature.
     """
-    interface = machine.interface
     mine = queries_of(interface).get(asked.name)
     if asked.cls != interface.name:
         asked = msgspec.structs.replace(asked, version=interface.version)  # a base class lacks the root class's version

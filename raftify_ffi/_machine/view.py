@@ -12,6 +12,7 @@ from .._classes.host.machine_host import MachineHost
 from .._classes.size.estimate import StateSize
 from .._classes.versions.history import Versions
 from .._migrations.activation import Activation
+from .admin_source import Source
 from .dispatch import Dispatcher
 
 
@@ -41,3 +42,17 @@ class MachineView(Protocol):
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod: ...
 
     def forget_strays(self) -> None: ...
+
+    def admin_source(self) -> Source: ...
+
+
+class QuerySource(Protocol):
+    """What a query reads: the machine itself, or the frozen state of a datastore."""
+
+    interface: Interface
+    state: Replicated
+    has_begun: bool
+
+    def forget_strays(self) -> None: ...
+
+    def admin_source(self) -> Source: ...

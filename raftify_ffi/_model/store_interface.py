@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from .digests import StateDigest
+from .isolation import Isolation
 from .prepare import FULL, DiskRoom, PrepareBatch, Verdict
 from .sizes import DEFAULT_MAX_PROPOSAL_BYTES
 from .status import DiskStatus
@@ -213,8 +214,7 @@ class Store(ABC):
     #: Whether the store persists its own state. Otherwise it starts empty.
     is_durable = False
     answers_queries = True
-    #: Whether `query` runs on a thread while no commands are applied. It then gets a second argument, a callback that
-    #: it calls once it no longer needs the state.
+    #: Whether `query` is a `Work` that runs on a thread. Without `isolation`, no commands are applied meanwhile.
     queries_on_thread = False
     #: The node of a durable store sets this before it calls `open`.
     host = Host()
@@ -224,6 +224,7 @@ class Store(ABC):
     quota: Quota | None = None
     prepare_step: Prepare | None = None
     watched: WatchIndex | None = None
+    isolation: Isolation[Any] | None = None
     #: Called at startup with the command at which the node has diverged, and a path for a backup. If a known bug
     #: explains that, it saves and empties the store, and returns True. `open` is then called again.
     reset_diverged: Callable[[bytes, Path], Awaitable[bool]] | None = None

@@ -149,7 +149,9 @@ class StoreHost:
             patience = hung_program_of(self._config)
             damage = partial(store_damage, node)
             scheduler.read_on(
-                QueryThreads(patience, scheduler, applier.decimal_context, damage, node.explain, node.log)
+                QueryThreads(
+                    patience, scheduler, applier.decimal_context, damage, node.explain, node.log, self.store.isolation
+                )
             )
         queries_class = ThreadQueries if self.store.queries_on_thread else LoopQueries
         self._queries = queries_class(native, self.store.query, applier, node.log)

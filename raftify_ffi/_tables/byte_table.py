@@ -155,7 +155,7 @@ class ByteTable(TableBacked, Account):
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Makes `copy.copy` return an independent table, which shares the pages."""
-        self._owns_large = [False] * len(self._owns_large)
+        self._owns_large[:] = [False] * len(self._owns_large)
         return self._pages.copy(), self._large.copy(), self._bounds.copy(), self._length, 0, self.size
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
@@ -165,6 +165,17 @@ class ByteTable(TableBacked, Account):
         self._owns_large = [False] * len(self._pages)
         self.size, self._changes = _PAGE_FACTOR * page_bytes + size, 0
         self.observer = None
+
+    def share_pages_of(self, other: ByteTable) -> None:
+        """Takes the entries of another table, in constant time. Neither may be written before `stop_sharing_with`."""
+        self._pages, self._large, self._bounds = other._pages, other._large, other._bounds
+        self._owns_large, self._length, self._changes = other._owns_large, other._length, other._changes
+
+    def stop_sharing_with(self, reader: ByteTable) -> None:
+        """Leaves the shared lists to the reader, which another thread may be using."""
+        if self._pages is reader._pages:
+            self._pages, self._large, self._bounds = self._pages.copy(), self._large.copy(), self._bounds.copy()
+            self._owns_large = [False] * len(self._pages)
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -423,10 +434,13 @@ def _key_of(entry: bytes) -> bytes:
 
 def bound_between(below: bytes, above: bytes) -> bytes:
     """Returns the shortest prefix of `above` that is greater than `below`."""
-    length = min(len(below), len(above))
-    difference = int.from_bytes(below[:length]) ^ int.from_bytes(above[:length])
-    shared = length - (difference.bit_length() + 7) // 8
-    return above[: shared + 1]
+    return above[: len(shared_prefix(below, above)) + 1]
+
+
+def shared_prefix(one: bytes, other: bytes) -> bytes:
+    length = min(len(one), len(other))
+    difference = int.from_bytes(one[:length]) ^ int.from_bytes(other[:length])
+    return one[: length - (difference.bit_length() + 7) // 8]
 
 
 def _large_size(large: list[dict[bytes, bytes]]) -> int:

@@ -108,15 +108,18 @@ class Table[K, V](TableBackedMapping[K, V]):
             changes.before_scan(self)
         return self._data.scan(low, high, reverse)
 
+    def _scan_keys(self, low: bytes = b"", high: bytes | None = None, reverse: bool = False) -> Iterator[bytes]:
+        return (key for key, _ in self._scan(low, high, reverse))
+
     def _log_use(self, key: bytes, data: bytes, value: V, *, is_write: bool) -> None:
         if RUNNING.row_log is not None:  # a scan may outlive its command
             RUNNING.row_log.add(RowUse(self._data, self._type, key, data, value, is_write))
 
     def __iter__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in self._scan())
+        return (self._type.key.decode(key) for key in self._scan_keys())
 
     def __reversed__(self) -> Iterator[K]:
-        return (self._type.key.decode(key) for key, _ in self._scan(reverse=True))
+        return (self._type.key.decode(key) for key in self._scan_keys(reverse=True))
 
     def items(self) -> ItemsView[K, V]:
         """Returns a view of the keys and values, in order of key."""
@@ -176,7 +179,7 @@ class Table[K, V](TableBackedMapping[K, V]):
         """Like `scan`, but yields only the keys. It decodes no rows, so a command holds none."""
         decode_key = self._type.key.decode
         low, high = encoded_range(self._type, start, stop, prefix, reverse, after)
-        return (decode_key(key) for key, _ in self._scan(low, high, reverse))
+        return (decode_key(key) for key in self._scan_keys(low, high, reverse))
 
     def count(
         self, start: K | tuple[Any, ...] | None = None, stop: K | tuple[Any, ...] | None = None, *, prefix: Any = None

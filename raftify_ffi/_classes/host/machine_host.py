@@ -38,8 +38,8 @@ class MachineHost:
         """
         return None
 
-    def answer_admin_query(self, data: bytes) -> bytes:
-        """Answers a query that starts with `ADMIN_PREFIX`. Any thread may call it."""
+    def answer_admin_query(self, source: Any, data: bytes) -> bytes:
+        """Answers a query that starts with `ADMIN_PREFIX`, from a `QuerySource`. Any thread may call it."""
         raise wrong_call("only a running node answers the library's queries for admins")
 
     def report_query_error(self, error: Exception) -> None:

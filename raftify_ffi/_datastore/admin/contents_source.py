@@ -1,7 +1,7 @@
 """Presents a datastore's contents to admins."""
 
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from msgspec import msgpack
 
@@ -10,6 +10,7 @@ from ..._classes.definition.interface import Interface
 from ..._classes.definition.signature import wrong_call
 from ..._machine.admin_source import MAX_FIELD_BYTES, StoredTable, field_too_large
 from ..._tables.index_markers import quoted
+from ..._tables.typed import Table
 from ..._values.types.stored_types import NONE, Member
 from ..indexes.bounds import Bounds, intersection, scan_ranges
 from ..indexes.index_entries import IndexEntries, TableIndexes
@@ -17,9 +18,18 @@ from ..indexes.sort_keys import ENCODED_NONE, ValueCodec, scalars_of
 from ..releases.merging import as_recorded
 from ..releases.retired import with_class_names
 from ..rows.row_type import RowType
-from ..state.binding import Binding
-from ..state.schema import own_schema
+from ..state.schema import Schema, own_schema
 from .schema_check import InvalidValue, ValueCheck
+
+
+class _Binding(Protocol):
+    """A `Binding`, or the `FrozenState` of a query."""
+
+    schema: Schema
+
+    def table(self, name: str) -> Table[Any, Any]: ...
+
+    def encoded_fields(self) -> dict[str, bytes]: ...
 
 
 class DatastoreSource:
@@ -27,7 +37,7 @@ class DatastoreSource:
 
     kind: ListedKind = "datastore"
 
-    def __init__(self, interface: Interface, binding: Binding) -> None:
+    def __init__(self, interface: Interface, binding: _Binding) -> None:
         self._interface = interface
         self._binding = binding
         self.retired: list[str] = sorted(interface.cls.__raftify_retired__)

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from ..._classes.definition.layout import Layout
 from ..._classes.timed import Alarms, checked_alarm_name
-from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment
+from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
 from ..._errors import OTHER_RELEASE, Refused
 from ..._ffi.durations import Duration
 from ..._tables.byte_table import ByteTable
@@ -50,7 +50,7 @@ class Binding:
         self._state = state
         self._layout = layout
         self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
-        self._tables: dict[str, _GuardedTable] = {}
+        self._tables: dict[str, GuardedTable] = {}
         self._unusable_tables: dict[str, Table[Any, Any]] = {}
         #: The encoded values of the fields that no leader has recorded yet.
         self._defaults: dict[str, bytes] = {}
@@ -71,14 +71,14 @@ class Binding:
             attributes[field.name] = self._table(field) if field.is_table else self._value(field)
         vars(self._state).update(attributes)
 
-        tables = [cast(RowType, one.declared) for one in attributes.values() if isinstance(one, _GuardedTable)]
+        tables = [cast(RowType, one.declared) for one in attributes.values() if isinstance(one, GuardedTable)]
         self.new_draft = draft_for([*tables, *self.field_types.values()])
 
     def _unusable(self, name: str, text: str) -> Any:
         self._add_descriptor(name)
         return _UnusableField(text)
 
-    def _table(self, field: Field) -> _GuardedTable:
+    def _table(self, field: Field) -> GuardedTable:
         """A table that is not recorded yet has empty rows of its own."""
         rows = self.contents.tables.get(field.name)
         rows = ByteTable() if rows is None else rows
@@ -86,13 +86,14 @@ class Binding:
         attach_now(rows, declared)
 
         # The application may hold the previous object.
-        table = self._tables.setdefault(field.name, _GuardedTable(rows, declared, self._moment))
+        table = self._tables.setdefault(field.name, GuardedTable(rows, declared, self._moment))
         table._data, table.declared = rows, declared
         return table
 
     def _value(self, field: Field) -> Any:
         own = field_types(type(self._state).__name__, self._layout)[field.name]
         self.field_types[field.name] = own.for_stored(field.type)
+        self._add_descriptor(field.name)
 
         data = self.contents.fields.get(field.name)
         if data is None:
@@ -103,7 +104,7 @@ class Binding:
     def table(self, name: str) -> Table[Any, Any]:
         """Returns a table in `schema`. It has no type if this release cannot use its rows."""
         table = vars(self._state).get(name)
-        if isinstance(table, _GuardedTable):
+        if isinstance(table, GuardedTable):
             return table
         if name not in self._unusable_tables:
             self._unusable_tables[name] = Table()
@@ -128,8 +129,6 @@ class Binding:
         if not (declared.row.hooks or hashes_records or declared.has_unknown_fields):
             with suppress(Exception):  # such as a time zone that this machine lacks
                 return declared.decode(data)
-
-        self._add_descriptor(name)
         return EncodedValue(declared, data)
 
     def _add_descriptor(self, name: str) -> None:
@@ -191,10 +190,10 @@ def fill_contents(
 # ---- tables and alarms -----------------------------------------------------------------------------------------------
 
 
-class _GuardedTable(Table[Any, Any]):
+class GuardedTable(Table[Any, Any]):
     __slots__ = ("_moment",)
 
-    def __init__(self, rows: ByteTable, declared: TableType, moment: Moment) -> None:
+    def __init__(self, rows: ByteTable, declared: TableType | None, moment: Moment) -> None:
         self._data, self.declared, self._moment = rows, declared, moment
 
     def __setitem__(self, key: Any, value: Any) -> None:
@@ -235,7 +234,16 @@ class _GuardedAlarms:
     def __getattr__(self, name: str) -> Any:
         if name not in self._READABLE:
             raise AttributeError(f"the alarms of a datastore have no attribute {name!r}")
-        return getattr(self._alarms, name)
+        return getattr(self._read(), name)
+
+    def reading(self, alarms: Alarms) -> _GuardedAlarms:
+        """Returns the stand-in for a query's copy of the alarms."""
+        return _GuardedAlarms(self._where, alarms)
+
+    def _read(self) -> Alarms:
+        if (reads := self._alarms.raft._reads) is not None:
+            reads.add_attribute(ALARMS)
+        return self._alarms
 
     def set(self, name: str, seconds: Duration) -> None:
         self._add(SetAlarm(checked_alarm_name(name), self._seconds(name, seconds)))
@@ -257,13 +265,13 @@ class _GuardedAlarms:
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Alarms:
         """A copy has ordinary alarms, whose changes are not logged."""
-        return copy.deepcopy(self._alarms, memo)
+        return copy.deepcopy(self._read(), memo)
 
     def __repr__(self) -> str:
-        return f"<Alarms passed={self._alarms.passed} fresh={self._alarms.fresh} times={self._alarms.times}>"
+        return f"<Alarms passed={self.passed} fresh={self.fresh} times={self.times}>"
 
 
-# ---- fields that are decoded on first use, or unusable ---------------------------------------------------------------
+# ---- other fields ----------------------------------------------------------------------------------------------------
 
 
 class _UnusableField:
@@ -280,12 +288,20 @@ class _UnusableField:
 
 
 class _DecodingField(FieldWrapper):
+    """Decodes a field on first use, rejects an unusable one, and records that a watch has read it."""
+
     def __init__(self, name: str, replaced: Any) -> None:
         self._name = name
         self.replaced = replaced.replaced if isinstance(replaced, _DecodingField) else replaced
 
     def __get__(self, state: Any, cls: type[Any] | None = None) -> Any:
-        value = self.replaced if state is None else vars(state).get(self._name, self.replaced)
+        value = self.replaced
+        if state is not None:
+            attributes = attributes_of(state)
+            value = attributes.get(self._name, value)
+            if (moment := attributes.get(RESERVED_ATTRIBUTE)) is not None and moment._reads is not None:
+                moment._reads.add_attribute(self._name)
+
         if value is _MISSING:
             raise AttributeError(self._name)
         if type(value) is _UnusableField:
@@ -293,9 +309,10 @@ class _DecodingField(FieldWrapper):
         return value.value() if type(value) is EncodedValue else value
 
     def __set__(self, state: Any, value: Any) -> None:
-        if type(previous := vars(state).get(self._name)) is _UnusableField:
+        attributes = attributes_of(state)
+        if type(previous := attributes.get(self._name)) is _UnusableField:
             raise previous.error()
-        vars(state)[self._name] = value
+        attributes[self._name] = value
 
     def __delete__(self, state: Any) -> None:
-        del vars(state)[self._name]
+        del attributes_of(state)[self._name]

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from ..._apply.query import Work
 from ..._calls.activation import check_activation
 from ..._calls.call_marks import LATEST
 from ..._calls.calls import Path, check_method, check_migrated_arguments, with_active_version
@@ -30,6 +29,7 @@ from ..._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaini
 from ..._machine.base import Machine
 from ..._machine.queries import answer_local_query
 from ..._model.config import Config
+from ..._model.isolation import Work
 from ..._model.reentrancy import inside_store, refuse_inside_store
 from ..node_caller import NodeCaller
 from ..read import Read

@@ -11,6 +11,7 @@ from ..._errors import RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.node import NativeNode
 from ..._machine.base import Machine
+from ..._machine.view import QuerySource
 from ..running import RunningNode
 from ..store_reports import StoreReports
 lazy from ..._machine.admin_reads import answer_admin_query
@@ -34,7 +35,6 @@ class ClassHost(MachineHost):
         """`last_index` is the end of the log at this start."""
         self._node = node
         self._native = native
-        self._machine = machine
         self._size = machine.size
         self._reports = reports
         self._last_index = last_index
@@ -65,8 +65,8 @@ class ClassHost(MachineHost):
         self._node.log.warning("%s", finding.text)
         self._reports.set_notice("mistakes", self.finder.findings.notice(), is_alarm=False)
 
-    def answer_admin_query(self, data: bytes) -> bytes:
-        return answer_admin_query(self._machine, data)
+    def answer_admin_query(self, source: QuerySource, data: bytes) -> bytes:
+        return answer_admin_query(source, data)
 
     def report_query_error(self, error: Exception) -> None:
         if self._node.applier is not None:

@@ -13,11 +13,12 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 
-from ..._apply.query import Query, Work
+from ..._apply.query import Query
 from ..._apply.query_ticket import SLOW_QUERY_ADVICE, Ticket, wait_before_deadline
 from ..._bridge.reads import Barrier
 from ..._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
 from ..._ffi.timeouts import span
+from ..._model.isolation import Work
 from ..read import busy_store_error
 from ..running import RunningNode
 

@@ -6,6 +6,7 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import Context
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,9 @@ from raftify_ffi import (
     connect_blocking,
 )
 from raftify_ffi._apply import fast_queries, query_threads
+from raftify_ffi._apply.decimal_context import DecimalContext
+from raftify_ffi._apply.fast_queries import FastQueries
+from raftify_ffi._apply.query import GivenUp, Query, QueryEnvironment
 from raftify_ffi._apply.query_ticket import SLOW_QUERY_ADVICE
 from support.harness import one_node
 from support.node.slow_queries import Gate, Purse
@@ -169,3 +173,18 @@ async def test_queries_are_answered_where_the_system_starts_no_more_threads(
         monkeypatch.setattr(query_threads, "start_daemon", none_left)
         for caller in (raft, client):
             assert await asyncio.gather(*(caller.call(Purse.plus, number) for number in range(9))) == list(range(9))
+
+
+async def test_a_query_that_fails_quickly_does_not_count_as_fast() -> None:
+    def work(*_: object) -> bytes:
+        raise GivenUp
+
+    def new_query() -> Query:
+        return Query(work, "", b"", b"data", QueryEnvironment(DecimalContext()), asyncio.Future(), Context())
+
+    fast_queries, failed = FastQueries(), new_query()
+    fast_queries.split([failed], 0.0)
+    failed.run_on_thread()
+    failed.seconds = 0.0
+    fast_queries.record([failed])
+    assert fast_queries.split([again := new_query()], failed.begun) == ([], [again])

@@ -197,7 +197,7 @@ def test_overwriting_a_value_makes_three_copies_of_it(machine: DeterministicMach
 async def test_an_abandoned_query_frees_its_result() -> None:
     results = weakref.WeakSet[threading.Event]()
 
-    def work(_: bytes, ended: Any) -> None:
+    def work(_: bytes, ended: Any, frozen: None) -> None:
         results.add(result := threading.Event())
         ended()
         del result
@@ -219,7 +219,7 @@ async def test_queries_wait_without_a_thread_while_a_large_result_is_encoded() -
     threads = QueryThreads(60, Scheduler(), DecimalContext(), lambda: None, lambda error: error, NodeLog(1))
     finish, used = threading.Event(), []
 
-    def work(_: bytes, ended: Any) -> bytes:
+    def work(_: bytes, ended: Any, frozen: None) -> bytes:
         ended()
         used.append(threading.get_ident())
         assert finish.wait(60)
