@@ -72,6 +72,8 @@ EXACT_MODEL_FORMAT: Final = 9
 LINEAR_PATTERN_FORMAT: Final = 9
 #: A command may scan a table with a shorter tuple as a bound.
 SHORT_BOUND_FORMAT: Final = 9
+#: A `frozendict` is a container like any other, and a model in an argument may hold a default outside its field's type.
+OBJECT_TYPES_FORMAT: Final = 10
 #: A class may be a datastore. The head of its state names at least this format.
 DATASTORE_FORMAT: Final = 9
 #: In `upgrade`, the bounds of an index exclude what they cannot be compared with, and its prefix may be text.

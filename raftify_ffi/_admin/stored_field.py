@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from .._tables.json_keys import KeyForm
 from .._values.json.head_types import members_of_text
 from .._values.json.json_form import JsonForm, json_form
+from .._values.json.json_wrapped import masked
 from .._values.types.stored_types import RECORD, TABLE, Member, type_text
 
 
@@ -19,9 +20,10 @@ class Row(NamedTuple):
 
 
 class StoredField:
-    def __init__(self, name: str, declared: list[Member] | str) -> None:
+    def __init__(self, name: str, declared: list[Member] | str, *, shows_secrets: bool = False) -> None:
         """Takes the type from a datastore's schema, or the text from the head of another class's state."""
         self.name = name
+        self._shows_secrets = shows_secrets
         self.type = members_of_text(declared) if isinstance(declared, str) else declared
 
         # Only a dict of parts can have a table within it.
@@ -41,7 +43,11 @@ class StoredField:
     @cached_property
     def value(self) -> JsonForm:
         """The form of a row, or of the field's value if it is not a table."""
-        return json_form(self.value_type)
+        return json_form(self.value_type if self._shows_secrets else masked(self.value_type))
+
+    def with_secrets(self) -> StoredField:
+        """Returns the field for an export, which must restore them."""
+        return StoredField(self.name, self.type, shows_secrets=True)
 
     @property
     def key_text(self) -> str:

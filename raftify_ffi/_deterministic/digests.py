@@ -27,4 +27,5 @@ def object_walk(interface: Interface, state: Any) -> StateWalk:
                 fetchers[name] = fetch
             else:
                 fields[f"{interface.name}.{name}"] = fetch
-    return StateWalk(Canonicalizer(part_fields, hidden), fields)
+    has_objects = any(callable(field.own.models) for field in interface.fields.values())
+    return StateWalk(Canonicalizer(part_fields, hidden, has_objects=has_objects), fields)

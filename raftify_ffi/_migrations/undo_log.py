@@ -18,7 +18,7 @@ from .._classes.snapshot.columns import with_dict
 from .._context.moment import attributes_of
 from .._tables.byte_table import ByteTable
 from .._util.collector import untracked
-from .._util.models import FIELDS_SET_SLOT
+from .._util.models import EXTRA_FIELD, FIELDS_SET_SLOT, allows_extra
 from .._values.codec.compare import extra_slots, field_names, is_model_class
 from .._values.stepwise import Steps
 from .._values.types.records import FieldWrapper, is_plain_record
@@ -161,6 +161,10 @@ class UndoLog:
 
     def _save_objects(self, kind: type[Any], objects: Column, depth: int) -> Iterator[tuple[Path, Iterable[Any]]]:
         """Saves objects of one class, and yields what they refer to."""
+        if kind is frozendict:
+            yield self._path, [item for one in objects for item in one.values()]
+            return
+
         container = next((base for base in _CONTAINERS if issubclass(kind, base)), None)
         is_record = field_names(kind) is not None
         if not (container or is_record or issubclass(kind, (Replicated, Measured, TableBacked))):
@@ -185,6 +189,8 @@ class UndoLog:
 
         if is_model_class(kind):
             yield from self._save_containers(set, list(map(attrgetter(FIELDS_SET_SLOT), objects)))
+            if allows_extra(kind):
+                yield from self._save_containers(dict, list(map(attrgetter(EXTRA_FIELD), objects)))
         if container is not None:
             yield from self._save_containers(container, objects)
         elif is_record and kind.__dictoffset__ and is_plain_record(kind):

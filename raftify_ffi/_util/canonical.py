@@ -10,6 +10,7 @@ import msgspec
 
 from .large_values import safe_encode
 from .models import is_model, stored_entries
+from .wrapped_values import unwrapped, wrapper_name
 
 SETS: Final = (set, frozenset)
 _UNCHANGED_TYPES: Final = frozenset((type(None), bool, float, str, bytes))
@@ -52,7 +53,7 @@ def ordered(
     With `digits`, an integer outside MessagePack's range becomes a decimal string. With `offsets`, a datetime that is
     not in UTC becomes an ISO 8601 string, because a MessagePack timestamp has no UTC offset. `times` may choose another
     encoding for each datetime and time. With `models`, a pydantic model becomes the dict that stands for it. It
-    may also be the function that returns this dict.
+    may also be the function that returns this dict (`stored_objects.py`). URLs and the like are then replaced too.
     """
     kind = type(value)
     changed: Any
@@ -87,6 +88,10 @@ def ordered(
     if models and is_model(kind):
         entries = stored_entries(value) if models is True else models(value)
         return ordered(entries, digits, offsets, times, models)
+    if callable(models) and kind is frozendict:
+        return ordered(dict(value), digits, offsets, times, models)
+    if callable(models) and wrapper_name(kind) is not None:
+        return unwrapped(value)
     return value
 
 

@@ -16,8 +16,9 @@ from typing import Any, Final
 import msgspec
 
 from .allocator import reserve
-from .models import is_model
+from .models import is_model, model_field_names
 from .resident_memory import resident_limit, resident_memory
+from .wrapped_values import unwrapped, wrapper_name
 
 #: A value up to this size may go to msgspec's `encode`, which is faster than `encode_into`.
 SMALL_SIZE: Final = 64 << 10
@@ -104,6 +105,8 @@ def _items_of(value: Any) -> Iterable[Any]:
     for mapping in (dict, frozendict):
         if issubclass(cls, mapping):
             return (*mapping.keys(value), *mapping.values(value))
+    if wrapper_name(cls) is not None:
+        return [unwrapped(value)]
     return [getattr(value, name, None) for name in _field_names(cls)]
 
 
@@ -113,4 +116,4 @@ def _field_names(cls: Any) -> tuple[str, ...]:
         return tuple(cls.__struct_fields__)
     if dataclasses.is_dataclass(cls):
         return tuple(field.name for field in dataclasses.fields(cls))
-    return tuple(cls.model_fields) if is_model(cls) else ()
+    return model_field_names(cls) if is_model(cls) else ()

@@ -4,14 +4,22 @@ A model is stored as a map of its fields, sorted by name. If some of them are no
 `UNSET_KEY` follows with their sorted names.
 """
 
+import enum
 import functools
 import sys
+from collections.abc import Callable
 from typing import Any, Final
 
 #: No field has this name, because pydantic does not allow a leading underscore.
 UNSET_KEY: Final = "__unset__"
+#: The key with the name of a model's class, in a union whose models have no field that tells them apart.
+MODEL_KEY: Final = "__model__"
+#: The field that holds the extra attributes of a model with `extra="allow"`. It has the name of pydantic's property.
+EXTRA_FIELD: Final = "model_extra"
 #: The slot that holds `model_fields_set`.
 FIELDS_SET_SLOT: Final = "__pydantic_fields_set__"
+
+_Builder = Callable[[Any, dict[str, Any], set[str]], Any]
 
 _assign: Final = object.__setattr__
 
@@ -24,6 +32,20 @@ def is_model(cls: Any) -> bool:
 @functools.lru_cache(maxsize=1024)
 def _sorted_names(cls: Any) -> tuple[str, ...]:
     return tuple(sorted(cls.model_fields))
+
+
+def allows_extra(cls: Any) -> bool:
+    return bool(cls.model_config.get("extra") == "allow")
+
+
+def model_field_names(cls: Any) -> tuple[str, ...]:
+    """Returns the attributes that are stored, in the order of their declaration."""
+    return (*cls.model_fields, EXTRA_FIELD) if allows_extra(cls) else tuple(cls.model_fields)
+
+
+def model_tag(cls: Any) -> str:
+    """Returns the value of `MODEL_KEY`. A class that has been renamed declares its old name in that attribute."""
+    return str(vars(cls).get(MODEL_KEY, cls.__name__))
 
 
 def generic_origin(cls: Any) -> Any:
@@ -59,8 +81,11 @@ def stored_entries(model: Any) -> dict[str, Any]:
 
 
 def undeclared_attributes(model: Any) -> dict[str, Any]:
-    """Returns the extra and private attributes, which pydantic keeps outside of `__dict__`."""
-    return {**(model.__pydantic_extra__ or {}), **(model.__pydantic_private__ or {})}
+    """Returns the attributes that pydantic keeps outside of `__dict__`, and that are not stored."""
+    extra = model.__pydantic_extra__
+    if extra and allows_extra(type(model)):
+        extra = None
+    return {**(extra or {}), **(model.__pydantic_private__ or {})}
 
 
 def is_pydantic_utc(zone: Any) -> bool:
@@ -76,3 +101,49 @@ def new_model(cls: Any, fields: dict[str, Any], fields_set: set[str]) -> Any:
     _assign(model, "__pydantic_extra__", None)
     _assign(model, "__pydantic_private__", None)
     return model
+
+
+@functools.lru_cache(maxsize=1024)
+def model_builder(cls: Any) -> _Builder:
+    """Returns `new_model`, or the variant that this class needs."""
+    build = new_model
+    if cls.__pydantic_root_model__:
+        build = _new_root_model
+    elif allows_extra(cls):
+        build = _new_model_with_extra
+
+    members = _member_defaults(cls) if cls.model_config.get("use_enum_values") else {}
+    return functools.partial(_with_member_defaults, build, members) if members else build
+
+
+def _new_root_model(cls: Any, fields: dict[str, Any], fields_set: set[str]) -> Any:
+    model = object.__new__(cls)
+    _assign(model, "__dict__", fields)
+    _assign(model, FIELDS_SET_SLOT, fields_set)
+    return model
+
+
+def _new_model_with_extra(cls: Any, fields: dict[str, Any], fields_set: set[str]) -> Any:
+    extra = fields.pop(EXTRA_FIELD)
+    model = new_model(cls, fields, (fields_set & fields.keys()) | extra.keys())
+    _assign(model, "__pydantic_extra__", extra)
+    return model
+
+
+def _member_defaults(cls: Any) -> dict[str, enum.Enum]:
+    """`use_enum_values` replaces a member by its value only in validation, which skips defaults."""
+    if cls.model_config.get("validate_default"):
+        return {}
+    fields = cls.model_fields.items()
+    return {
+        name: one.default for name, one in fields if isinstance(one.default, enum.Enum) and not one.validate_default
+    }
+
+
+def _with_member_defaults(
+    build: _Builder, members: dict[str, enum.Enum], cls: Any, fields: dict[str, Any], fields_set: set[str]
+) -> Any:
+    for name, member in members.items():
+        if name not in fields_set and fields[name] == member.value:
+            fields[name] = member
+    return build(cls, fields, fields_set)

@@ -19,6 +19,8 @@ from .._errors import ApplyError, InvalidArgument, Refused
 from .._model.call_format import NOTE_KEY
 from .._model.wrong_cluster import SQL_CLUSTER
 from .._util.escape import escape_json
+from .._values.json.head_types import members_of_text
+from .._values.json.json_wrapped import MASK, has_secrets
 from .._values.old_data.patterns import check_slow_patterns
 from .._values.types.additions import fill
 from .._values.types.type_text import type_of
@@ -297,7 +299,11 @@ def _wrong(method: MethodDescription, reason: str) -> CliError:
 
 
 def _invalid(method: MethodDescription, parameter: ParameterDescription, shown: str, cause: Exception) -> CliError:
-    return _wrong(method, f"invalid value {_render.short(shown)} for {parameter.name}: {cause}")
+    return _wrong(method, f"invalid value {_shown(parameter, shown)} for {parameter.name}: {cause}")
+
+
+def _shown(parameter: ParameterDescription, text: str) -> str:
+    return MASK if has_secrets(members_of_text(parameter.type)) else _render.short(text)
 
 
 def _value(method: MethodDescription, parameter: ParameterDescription, text: str) -> Any:
@@ -322,7 +328,9 @@ def _value(method: MethodDescription, parameter: ParameterDescription, text: str
 
         if is_meant_as_json:
             raise _invalid(method, parameter, repr(text), error) from None
-        raise _wrong(method, f"{parameter.name} must be {parameter.type}, not {_render.short(repr(text))}") from None
+        raise _wrong(
+            method, f"{parameter.name} must be {parameter.type}, not {_shown(parameter, repr(text))}"
+        ) from None
 
 
 def _parts(kind: Any) -> list[inspect.Type]:

@@ -42,6 +42,7 @@ def export(source: str, names: Sequence[str], file: str, timeout: float, snapsho
 
 def _write(state: StoredState, fields: Sequence[StoredField], output: IO[bytes]) -> int:
     """Returns the number of rows."""
+    fields = [field.with_secrets() for field in fields]
     tables = [field for field in fields if field.is_table]
     with _progress.polled(lambda: "counting the rows"):
         total = sum(state.size_of(table).rows for table in tables) if _progress.is_shown() else 0

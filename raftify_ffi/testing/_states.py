@@ -11,7 +11,7 @@ import msgspec
 
 from .. import Replicated
 from .._context.moment import RESERVED_ATTRIBUTE
-from .._util.models import is_model
+from .._util.models import is_model, model_field_names
 from .._values.types.table_types import TableBacked
 lazy from .._machine.base import Machine
 lazy from .._model.store_interface import Store
@@ -62,7 +62,7 @@ def places(where: str, value: Any, deep: int = 0, skip: Container[tuple[type, st
             if (type(value), field.name) not in skip:
                 yield from places(f"{where}.{field.name}", getattr(value, field.name, None), deep + 1, skip)
     elif is_model(type(value)):
-        names = [name for name in type(value).model_fields if (type(value), name) not in skip]
+        names = [name for name in model_field_names(type(value)) if (type(value), name) not in skip]
         for name in names:
             yield from places(f"{where}.{name}", getattr(value, name, None), deep + 1, skip)
         yield f"{where}.model_fields_set", repr(sorted(value.model_fields_set.intersection(names)))

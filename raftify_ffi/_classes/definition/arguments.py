@@ -13,6 +13,7 @@ from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
 from ..._formats import MIXED_SLOTS_FORMAT
 from ..._util.canonical import ordered
 from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, check_room, size_of
+from ..._util.stored_objects import combined
 from ..._values.codec.coders import decoder, encoder, safe_encoder
 from ..._values.codec.compare import identical, loss
 from ..._values.codec.complete import CompletenessCheck
@@ -59,7 +60,7 @@ class ArgumentCodec:
 
         self._all_scalars = all(kind.scalar for kind in kinds.values())
         self._has_dates = any(kind.dates for kind in kinds.values())
-        self._has_models = any(kind.models for kind in kinds.values())
+        self._has_models = combined(kind.models for kind in kinds.values())
         self._encode = safe_encoder(models=self._has_models, numpy=True)
         #: Also for decoded arguments, because the leader has made sure that the nodes can afford those.
         self._encode_small = encoder(models=self._has_models, numpy=True)

@@ -15,7 +15,7 @@ from .layout import Layout, Part
 
 #: What to write instead of a mutable type: as the type of a field, and within that type.
 _REPLACEMENTS: Final[dict[type, tuple[str, str]]] = {
-    seen.DictType: ("use Table[K, V] instead of the dict", "use tuple[tuple[K, V], ...] instead of the dict in it"),
+    seen.DictType: ("use Table[K, V] instead of the dict", "use frozendict[K, V] instead of the dict in it"),
     seen.ListType: (
         "use tuple[T, ...] instead of the list, or Table[int, T] if it grows large",
         "use tuple[T, ...] instead of the list in it",

@@ -24,11 +24,13 @@ from ..._values.codec.coders import decoder
 from ..._values.codec.compare import is_immutable
 from ..._values.types import additions
 from ..._values.types.annotations import NOT_STATE_ADVICE, Kind
+from ..._values.types.converted_types import ConvertedType
 from ..._values.types.generics import Given, filled, home_of, open_parameters, types_given
 from ..._values.types.hints import enclosing_names, field_hints, method_hints
 from ..._values.types.resolving import resolved, without_alias
 from ..._values.types.since import Since
 from ..._values.types.table_types import TableBacked
+from ..._values.types.type_info import all_types
 from .atomic_classes import first_atomic_version, is_alarms, takes_atomic_keyword
 from .class_rules import ClassRules, rules_of
 from .datastore_hints import Benefit, are_rejected_only_for_any, derives_from_kit_class
@@ -335,6 +337,8 @@ def _part(where: str, field: str, annotation: Any) -> Part | None:
     keys = None if key is None else analyze_type_of(where, key)
     if keys is not None and keys.nans:
         raise TypeError(f"{where}: the key of a part cannot be a float or a Decimal, because NaN never equals a key")
+    if keys is not None and any(isinstance(one, ConvertedType) for one in all_types(keys.info)):
+        raise TypeError(f"{where}: the key of a part cannot be {keys.text}; use str, int or a whole enum")
     return Part(where, field, declared_fields_only(annotation), layout, keys)
 
 

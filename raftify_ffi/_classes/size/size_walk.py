@@ -18,6 +18,7 @@ from ..._capacity.ledger import Measured
 from ..._capacity.object_sizes import CONTAINER_BYTES, NUMBER_BYTES, PADDING_BYTES
 from ..._context.moment import RESERVED_ATTRIBUTE
 from ..._util.collector import untracked
+from ..._util.wrapped_values import unwrapped, wrapper_name
 from ..._values.codec.compare import field_names, is_model_class
 from ..._values.types import json_type
 from ..definition.accounts import unmeasured
@@ -122,6 +123,11 @@ class SizeWalk:
         base = next((one for one in kind.__mro__ if one in CONTAINER_BYTES), None)
         if base is not None:
             yield from self._containers(base, values, depth)
+        elif kind is frozendict:
+            yield from self._containers(dict, list(map(dict, values)), depth)
+        elif wrapper_name(kind) is not None:
+            self.size += (getsizeof(values[0]) + CONTAINER_BYTES[dict].own) * len(values)
+            yield from self._column(list(map(unwrapped, values)), depth)
         elif issubclass(kind, Measured):
             sizes = [account.size for one in values for account in one.accounts() if account.ledger is None]
             self.size += int(sum(sizes)) + _TABLE_BYTES * len(values)

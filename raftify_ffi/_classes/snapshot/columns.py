@@ -19,7 +19,8 @@ from uuid import UUID
 import msgspec
 
 from ..._util.collector import untracked
-from ..._util.models import FIELDS_SET_SLOT, new_model
+from ..._util.models import FIELDS_SET_SLOT, model_builder
+from ..._util.wrapped_values import wrapper_name
 from ..._values.codec.compare import field_names, has_extra_attributes, is_frozen, is_model_class
 from .parts import PartValues
 
@@ -89,13 +90,16 @@ class Columns:
             raise TooLarge
 
     def _of_type(self, kind: Any, values: Sequence[Any], path: str) -> Build:
-        if kind in _SCALARS or issubclass(kind, enum.Enum):
+        if kind in _SCALARS or issubclass(kind, enum.Enum) or wrapper_name(kind) is not None:
             return self._scalars(kind, values, path)
         if kind is tuple or (issubclass(kind, tuple) and hasattr(kind, "_fields") and not kind.__dictoffset__):
             lengths = set(map(len, values))
             if len(lengths) == 1 and 0 < (length := lengths.pop()) <= _MAX_TUPLE_COLUMNS:
                 return self._records(kind, values, [itemgetter(at) for at in range(length)], path)
             return self._containers(kind, values, path)
+        if kind is frozendict:
+            thawed = self._containers(dict, tuple(map(dict, values)), path)
+            return lambda: tuple(map(frozendict, thawed()))
         if kind in (dict, PartValues, list, set, frozenset):
             return self._containers(kind, values, path)
         if is_model_class(kind):
@@ -157,6 +161,8 @@ class Columns:
         distinct: dict[frozenset[str], frozenset[str]] = {}
         sets: Sequence[Any] = tuple(map(frozenset, map(attrgetter(FIELDS_SET_SLOT), models)))
         sets = untracked(map(distinct.setdefault, sets, sets))
+
+        new_model = model_builder(kind)
 
         def build() -> Sequence[Any]:
             rows = zip(sets, *(column() for column in fields))

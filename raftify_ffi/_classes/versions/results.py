@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from msgspec import NODEFAULT, UNSET, DecodeError, msgpack
 from msgspec import inspect as seen
 
-from ..._util.models import UNSET_KEY
+from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._values.types.added_values import selected, types_within
 from ..._values.types.additions import Path
 from ..._values.types.type_info import ModelType, type_info
@@ -103,7 +103,7 @@ def _records_with_defaults(signature: Signature) -> list[_Record]:
             expected -= {field.name for field in dataclasses.fields(cls) if not field.init}
         keys = {getattr(kind, "tag_field", None) or "", *(field.encode_name for field in kind.fields)}
         if isinstance(kind, ModelType):
-            keys.add(UNSET_KEY)
+            keys |= {UNSET_KEY, MODEL_KEY}
         if expected and not cls.__module__.startswith("raftify_ffi."):
             records.append(_Record(path, cls.__name__, frozenset(keys), frozenset(expected)))
     return records

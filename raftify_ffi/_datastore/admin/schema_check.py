@@ -15,12 +15,13 @@ from msgspec import Raw, msgpack
 
 from ..._tables.keys import key_codec_for_text
 from ..._util.canonical import encode, ordered
-from ..._util.models import UNSET_KEY
+from ..._util.models import MODEL_KEY, UNSET_KEY
+from ..._util.wrapped_values import URL_NAMES, normalized_url
 from ..._values.codec.zones import decode_with_zones, with_named_zone
 from ..._values.types.additions import map_as_array
 from ..._values.types.json_type import Json
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member, type_text
-from ..._values.types.type_text import SCALARS
+from ..._values.types.type_text import SCALARS, WRAPPED_TYPES
 
 #: What decoding raises for arbitrary bytes. The name of a time zone is looked up as a file.
 _DECODING_ERRORS: Final = (
@@ -117,6 +118,10 @@ class ValueCheck:
             self._add(_JSON_CATEGORIES, _choice_converter(member.values))
         elif kind == "Json":
             self._add(_JSON_CATEGORIES, _json)
+        elif kind in URL_NAMES:
+            self._add(["str"], lambda data: encode(normalized_url(kind, msgpack.decode(data))))
+        elif kind in WRAPPED_TYPES:
+            self._add([WRAPPED_TYPES[kind].__name__], _scalar_converter(WRAPPED_TYPES[kind]))
         elif kind in SCALARS:
             self._add([kind if kind in _CATEGORIES.values() else "str"], _scalar_converter(SCALARS[kind]))
             if SCALARS[kind] in (datetime, time):
@@ -206,7 +211,9 @@ class _RecordCheck:
             values = dict(zip(self._fields, items))
         else:
             values = _read_map(data)
-            found = None if tag_field is None else values.pop(tag_field, None)
+            found = None if tag_field is None else values.get(tag_field)
+            for key in {tag_field, MODEL_KEY if self._member.is_model else None} - self._fields.keys():
+                values.pop(key, None)  # type: ignore[arg-type]
             items = []
 
         if tag_field is not None and (found is None or encode(msgpack.decode(found)) != encode(tag)):

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Raw, msgpack
 
-from ..._util.models import UNSET_KEY
+from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._values.types.additions import map_as_array
 from .call_notes import CallerNote
 from .call_shapes import Record, RecordField, Shape
@@ -96,8 +96,10 @@ class _Conversion(ABC):
     def convert_fields(self, given: dict[str, Raw], record: Record) -> dict[str, Any]:
         """Returns the fields in the order of their declaration. It consumes `given`."""
         converted: dict[str, Any] = {}
-        if record.tag is not None and not record.is_array:
+        if record.tag is not None and not record.is_array and record.tag[0] not in record.fields:
             converted[record.tag[0]] = given.pop(record.tag[0])
+        if record.is_model:
+            given.pop(MODEL_KEY, None)  # its class may be in a union elsewhere
         unset = set(_read_names(given.pop(UNSET_KEY))) if record.is_model and UNSET_KEY in given else set()
 
         unknown = [name for name in given if name not in record.fields]

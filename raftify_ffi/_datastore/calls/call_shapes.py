@@ -16,16 +16,17 @@ from msgspec import NODEFAULT, msgpack
 from msgspec import inspect as seen
 
 from ..._util.canonical import ordered
+from ..._util.stored_objects import Objects
 from ..._values.codec.coders import decoder, encoder
 from ..._values.types.annotations import Kind
+from ..._values.types.converted_types import WrappedType
 from ..._values.types.defaults import is_constant_factory
 from ..._values.types.records import class_of
-from ..._values.types.type_info import ModelType, annotation_of, bare
+from ..._values.types.type_info import ModelType, annotation_of, bare, objects_in
 
 RESULT_PLACE: Final = "return"
 
 _ENCODING_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
-_encode: Final = encoder(models=True)
 #: The types that take any integer, and those that take strings. An enum in the same union does not limit those.
 _INTEGER_TYPES: Final = (seen.IntType, seen.FloatType, seen.DecimalType)
 _STRING_TYPES: Final = (
@@ -95,12 +96,12 @@ class RecordField:
     def encode_default(self) -> bytes:
         """Runs the application's factory, unless the default is constant."""
         assert self.make_default is not None
-        return self._constant_default if self.has_constant_default else _canonical(self.make_default())
+        return self._constant_default if self.has_constant_default else self._canonical(self.make_default())
 
     @cached_property
     def _constant_default(self) -> bytes:
         assert self.make_default is not None
-        return _canonical(self.make_default())
+        return self._canonical(self.make_default())
 
     def spellings_of_default(self) -> list[bytes]:
         """Returns the encodings that the constant default has in calls: as it is, or converted to the field's type."""
@@ -108,13 +109,16 @@ class RecordField:
         found = []
         with suppress(*_ENCODING_ERRORS):
             found.append(self._constant_default)
-            found.append(_encode(self.make_default()))
-            found.append(_canonical(decoder(annotation_of(self.info), self.info)(self._constant_default)))
+            found.append(encoder(models=self._objects)(self.make_default()))
+            found.append(self._canonical(decoder(annotation_of(self.info), self.info)(self._constant_default)))
         return list(dict.fromkeys(found))
 
+    @cached_property
+    def _objects(self) -> Objects:
+        return objects_in(self.info) or True
 
-def _canonical(value: Any) -> bytes:
-    return msgpack.encode(ordered(value, offsets=True, models=True))
+    def _canonical(self, value: Any) -> bytes:
+        return msgpack.encode(ordered(value, offsets=True, models=self._objects))
 
 
 def shape_of_arguments(parameters: Mapping[str, inspect.Parameter], kinds: Mapping[str, Kind]) -> Shape:
@@ -142,6 +146,10 @@ def _add_member(shape: Shape, info: Any) -> None:
     elif isinstance(info, seen.LiteralType):
         shape.values += [value for value in info.values if value is not None]
         shape.takes_none |= None in info.values
+    elif isinstance(info, WrappedType):
+        shape.enums += [info.cls] if issubclass(info.cls, enum.Flag) else []
+        shape.takes_integers |= int in info.stored_classes
+        shape.takes_strings |= str in info.stored_classes
     elif isinstance(info, seen.CollectionType):
         shape.item = shape_of(f"{place}[]", info.item_type)
     elif isinstance(info, seen.TupleType):

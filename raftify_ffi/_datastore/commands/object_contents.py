@@ -14,20 +14,21 @@ from uuid import UUID
 from ..._classes.definition.replicated import Replicated
 from ..._tables.typed import Table
 from ..._util.models import FIELDS_SET_SLOT
+from ..._util.wrapped_values import wrapper_name
 from ..._values.codec.compare import difference, field_names, is_immutable, is_model_class
 
 _MISSING: Final[Any] = dataclasses.MISSING
 _COMMON_SCALARS: Final = frozenset((type(None), bool, int, float, str, bytes, Decimal, UUID, datetime))
 _PLAIN_TYPES: Final = (*_COMMON_SCALARS, date, time, timedelta, enum.Enum, Replicated, Table)
 #: Subclasses come first. Their base's methods would corrupt them.
-_CONTAINERS: Final = (OrderedDict, dict, list, set, deque, bytearray, tuple, frozenset)
+_CONTAINERS: Final = (OrderedDict, dict, frozendict, list, set, deque, bytearray, tuple, frozenset)
 
 
 class _Container(NamedTuple):
     base: Any
 
     def contents(self, container: Any) -> list[Any]:
-        if issubclass(self.base, dict):
+        if issubclass(self.base, (dict, frozendict)):
             return [*self.base.keys(container), *self.base.values(container)]
         return list(self.base.__iter__(container))
 
@@ -66,7 +67,7 @@ class _Leaf(enum.Enum):
 
 @functools.lru_cache(maxsize=1024)
 def _kind_of(cls: type) -> _Container | _Record | _Leaf:
-    if issubclass(cls, _PLAIN_TYPES):
+    if issubclass(cls, _PLAIN_TYPES) or wrapper_name(cls) is not None:
         return _Leaf.PLAIN
     for base in _CONTAINERS:
         if issubclass(cls, base):

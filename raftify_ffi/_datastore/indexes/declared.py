@@ -12,8 +12,8 @@ from ..._tables.typed import Table
 from ..._values.types.record_hints import record_hints
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import Member
-from ..._values.types.type_info import all_types
-from ..state.schema import flattened, members_of
+from ..._values.types.type_info import all_types, flattened
+from ..state.schema import members_of
 from .held_rows import getter_for
 from .index_entries import IndexDefinition, TableIndexes, attach_indexes, indexes_of
 from .indexed_field import IndexedField, indexed_field

@@ -7,7 +7,8 @@ from msgspec import inspect as seen
 
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import RECORD, Member, type_text
-from ..state.schema import flattened, members_of
+from ..._values.types.type_info import flattened
+from ..state.schema import members_of
 from .row_reader import FieldPath
 from .sort_keys import ValueCodec, value_codec
 

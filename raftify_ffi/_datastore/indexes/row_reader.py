@@ -71,7 +71,9 @@ def _struct_for(record: Member, paths: Sequence[FieldPath]) -> Any:
     fields: list[tuple[str, Any, Any]] = []
     for position, field in enumerate(record.fields):
         inner_paths = [path[1:] for path in paths if path[0] == field.name]
-        if inner_paths:
+        if inner_paths and record.tag is not None and field.name == record.tag[0]:  # msgspec consumes a model's tag
+            fields.append((_attribute(field.name), Any, record.tag[1]))
+        elif inner_paths:
             annotation = _type_for(field.type, inner_paths)
             fields.append((_attribute(field.name), annotation, _struct_field(field, annotation, record.is_array)))
         elif record.is_array:

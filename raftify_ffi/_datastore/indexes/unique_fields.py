@@ -5,8 +5,7 @@ from typing import Any
 from msgspec import inspect as seen
 
 from ..._tables.index_markers import Index, Unique
-from ..._values.types.type_info import ModelType
-from ..state.schema import flattened
+from ..._values.types.type_info import ModelType, flattened
 
 
 def with_unique_fields(row: seen.Type, declared: list[Index]) -> list[Index]:

@@ -161,7 +161,8 @@ class _FieldMerger:
                 merged.append(old)
             else:
                 items = self._merge_items(where, old, new, is_key)
-                merged.append(replace(old, items=items, fields=self._merge_record(where, old, new)))
+                fields, names = self._merge_record(where, old, new), self._merge_names(where, old, new)
+                merged.append(replace(old, items=items, fields=fields, names=names))
         return merged
 
     def _merge_items(self, where: str, old: Member, new: Member, is_key: bool) -> list[list[Member]]:
@@ -173,22 +174,23 @@ class _FieldMerger:
     def _merge_values(self, where: str, old: Member, new: Member) -> Member:
         old_texts, new_texts = (set(map(json.dumps, one.values)) for one in (old, new))
         added, missing = sorted(new_texts - old_texts), sorted(old_texts - new_texts)
-        renumbered = [name for name, value in new.names.items() if old.names.get(name, value) != value]
+        names = self._merge_names(where, old, new)
 
-        for name in renumbered:
-            first, now = old.names[name], new.names[name]
-            self._note(
-                Edit.CHANGED, f"the enum member {name} in {where} has changed its value from {first!r} to {now!r}"
-            )
         for text in added:
             self._note(Edit.ADDED, f"{where} has gained the value {text}")
         for text in missing:
             self._note(Edit.MISSING, f"{where} lacks the value {text}")
-        if added and missing and not renumbered:
+        if added and missing and not _renumbered(old, new):
             self._note(Edit.POSSIBLE_RENAME, _rename_text(where, added, missing))
-
-        names: dict[str, Any] = dict(sorted((new.names | old.names).items()))
         return replace(old, values=sorted_values(old.values + new.values), names=names)
+
+    def _merge_names(self, where: str, old: Member, new: Member) -> dict[str, Any]:
+        for name in _renumbered(old, new):
+            first, now = old.names[name], new.names[name]
+            self._note(
+                Edit.CHANGED, f"the enum member {name} in {where} has changed its value from {first!r} to {now!r}"
+            )
+        return dict(sorted((new.names | old.names).items()))
 
     def _merge_record(self, where: str, old: Member, new: Member) -> list[Field]:
         old_fields, new_fields = _by_name(old.fields), _by_name(new.fields)
@@ -214,6 +216,10 @@ class _FieldMerger:
             entries = [f"{new.class_name}.{name}" for name in missing]
             self._note(Edit.POSSIBLE_RENAME, _rename_text(f"{new.class_name} in {where}", added, missing), *entries)
         return fields
+
+
+def _renumbered(old: Member, new: Member) -> list[str]:
+    return [name for name, value in new.names.items() if old.names.get(name, value) != value]
 
 
 def _by_name(fields: list[Field]) -> dict[str, Field]:

@@ -16,16 +16,19 @@ from msgspec import msgpack
 from ..._classes.definition.interface import Interface
 from ..._classes.versions.declarations import declarations_of
 from ..._tables.index_markers import Index
+from ..._util.models import EXTRA_FIELD, MODEL_KEY
+from ..._util.wrapped_values import PATH_NAME
 from ..._values.codec.compare import is_frozen
+from ..._values.types.converted_types import WrappedType
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member
-from ..._values.types.type_info import ModelType, bare
-from ..._values.types.type_text import SCALARS
+from ..._values.types.type_info import FrozenDictType, ModelType, bare, flattened
+from ..._values.types.type_text import FLAG_NAME, SCALARS, WRAPPED_TYPES
 from ..indexes.indexed_field import path_of
 from ..indexes.row_reader import FieldPath
 from ..indexes.sort_keys import value_codec
 from ..rows.row_type import RowType
-from ..state.schema import Schema, flattened, members_of, own_schema
+from ..state.schema import Schema, members_of, own_schema
 from .merging import covers
 
 #: Stands for a value that only the developer can supply.
@@ -181,7 +184,8 @@ class _Writer:
     def _old_member(self, member: Member, own: Any, needs_frozen: bool) -> str:
         if member.kind == RECORD:
             return self._old_record(member, own, needs_frozen)
-        return self._member_text(member, self._old_items(member, own, needs_frozen))
+        prefix = "frozen" * (needs_frozen and member.kind == "dict")
+        return prefix + self._member_text(member, self._old_items(member, own, needs_frozen))
 
     def _old_record(self, record: Member, own: Any, needs_frozen: bool) -> str:
         """Freezes the record only with a reason, because the previous commands may change it in place."""
@@ -219,6 +223,7 @@ class _Writer:
         options = ["frozen=True"] * frozen
         if record.is_model:
             self._imports.add("import pydantic")
+            options += ['extra="allow"'] * any(field.name == EXTRA_FIELD for field in record.fields)
             return f"class {name}({', '.join(['pydantic.BaseModel', *options])}):"
         if _is_typed_dict(record, own):
             return f"class {name}(typing.TypedDict):"
@@ -235,11 +240,12 @@ class _Writer:
     def _own_text(self, info: seen.Type) -> str:
         texts = []
         for one in flattened(info):
-            if hasattr(one, "fields") or isinstance(one, seen.EnumType):
+            if hasattr(one, "fields") or isinstance(one, seen.EnumType) or _is_flag(one):
                 texts.append(_class_text(one.cls))  # type: ignore[attr-defined]
             else:
                 items = list(map(self._own_text, _items_of(one)))
-                texts += [self._member_text(member, items) for member in members_of(one)]
+                prefix = "frozen" * isinstance(one, FrozenDictType)
+                texts += [prefix + self._member_text(member, items) for member in members_of(one)]
         return " | ".join(texts)
 
     def _member_text(self, member: Member, items: list[str]) -> str:
@@ -253,6 +259,13 @@ class _Writer:
     def _scalar_text(self, kind: str) -> str:
         if kind == "Json":
             self._imports.add("from raftify_ffi import Json")
+        if kind == FLAG_NAME:
+            self._imports.add("import enum")
+            return 'enum.IntFlag("Flags", {})'
+        if kind in WRAPPED_TYPES:
+            module = "pathlib" if kind == PATH_NAME else "pydantic"
+            self._imports.add(f"import {module}")
+            return f"{module}.{kind}"
         module = getattr(SCALARS.get(kind), "__module__", "builtins")
         if module == "builtins":
             return kind
@@ -303,6 +316,8 @@ class _Writer:
             return self._converted_record(value, old, own)
         if new.kind == VALUES:
             return _converted_value(value, old, new, own)
+        if isinstance(own, WrappedType) and old.kind == WRAPPED_TYPES[own.name].__name__:
+            return f"{_class_text(own.cls) if _is_flag(own) else self._scalar_text(own.name)}({value})"
         if old.kind in _CASTS.get(new.kind, ()):
             return f"{self._scalar_text(new.kind)}({value})"
 
@@ -322,7 +337,9 @@ class _Writer:
 
         arguments = []
         for name, field in own_fields.items():
-            if (source_name := sources.get(name)) is not None:
+            if old.is_model and name == EXTRA_FIELD:
+                arguments += [f"**{value}.{EXTRA_FIELD}"] * (name in old_fields)
+            elif (source_name := sources.get(name)) is not None:
                 source = old_fields[source_name]
                 converted = self._converted(read := f"{value}.{source.name}", source.type, field.type)
                 cannot_be_unset = converted != read or field.required
@@ -354,10 +371,14 @@ def _declaration(name: str, annotation: str, default: str) -> str:
 
 def _record_body(record: Member, fields: list[tuple[str, str, str]]) -> list[str]:
     """Takes the arguments of `_declaration`. A field without a default must not follow one that has a default."""
+    if record.is_model:
+        fields = [field for field in fields if field[0] != EXTRA_FIELD]
     if not record.is_array:
         fields = sorted(fields, key=lambda field: bool(field[2]))
     last_required = max((number for number, field in enumerate(fields) if not field[2]), default=-1)
-    return [
+    tag_field, tag = record.tag or ("", "")
+    name_line = [f"{MODEL_KEY} = {_literal(tag)}"] if tag_field == MODEL_KEY else []
+    return name_line + [
         _declaration(name, annotation, default if number > last_required else "")
         for number, (name, annotation, default) in enumerate(fields)
     ]
@@ -419,6 +440,10 @@ def _counterpart(recorded: list[Member], own: seen.Type | None) -> seen.Type | N
         return None
     present = [one for one in flattened(own) if not isinstance(one, seen.NoneType)]
     return present[0] if len(present) == 1 else None
+
+
+def _is_flag(info: seen.Type) -> bool:
+    return isinstance(info, WrappedType) and info.name == FLAG_NAME
 
 
 def _items_of(info: Any) -> list[seen.Type]:

@@ -13,7 +13,7 @@ from msgspec import inspect as seen
 
 from ..._values.codec.validation import contents
 from ..._values.types.records import class_of
-from ..state.schema import flattened
+from ..._values.types.type_info import flattened
 from .constraints import class_of_values
 
 Assign = Callable[[Any], None]

@@ -7,9 +7,15 @@ import msgspec
 from msgspec import inspect as seen
 
 from ..._values.types.records import class_of
-from ..._values.types.type_info import COLLECTION_TYPES, SCALAR_NAMES, annotation_of, constraints
+from ..._values.types.type_info import (
+    COLLECTION_TYPES,
+    SCALAR_NAMES,
+    FrozenDictType,
+    annotation_of,
+    constraints,
+    flattened,
+)
 from ..._values.types.type_text import SCALARS
-from ..state.schema import flattened
 
 #: The id of a type within the row's, and what is wrong with one of its values.
 Violation = tuple[int, Hashable]
@@ -38,6 +44,8 @@ def violations(info: seen.Type, value: Any) -> Iterator[Violation]:
 def class_of_values(info: Any) -> Any:
     if type(info) in SCALAR_NAMES:
         return SCALARS[SCALAR_NAMES[type(info)]]
+    if isinstance(info, FrozenDictType):
+        return frozendict
     if isinstance(info, (seen.DictType, seen.TypedDictType)):
         return dict
     if isinstance(info, (seen.TupleType, seen.VarTupleType)):

@@ -74,7 +74,7 @@ def _has_own_missing(cls: Any) -> bool:
 def reject_undeclared_members(value: Any) -> None:
     """Raises `TypeError` for a member that an enum's `_missing_` has created, because the schema lacks its value."""
     for cls, found in contents(value):
-        if issubclass(cls, enum.Enum):
+        if issubclass(cls, enum.Enum) and not issubclass(cls, enum.Flag):
             declared = set(map(id, cls.__members__.values()))
             for member in (one for one in found if id(one) not in declared):
                 raise TypeError(f"{cls.__name__} declares no member with the value {member.value!r}; add one")

@@ -20,8 +20,7 @@ from ..._values.types.annotations import analyze_type
 from ..._values.types.defaults import encode_default
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member
-from ..._values.types.type_info import annotation_of
-from ..state.schema import flattened
+from ..._values.types.type_info import annotation_of, flattened
 from .unknown_value import unreadable_value
 
 _encode: Final = msgpack.Encoder().encode

@@ -21,11 +21,13 @@ from ..._values.codec.lossless import is_lossless
 from ..._values.codec.row_codec import RowEncoder
 from ..._values.types.annotations import analyze_type
 from ..._values.types.any_as_json import with_any_as_json
+from ..._values.types.converted_types import MemberLiteral, WrappedType
 from ..._values.types.defaults import constant_default
 from ..._values.types.json_type import JsonType
 from ..._values.types.records import class_of
 from ..._values.types.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
-from ..._values.types.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, bare
+from ..._values.types.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, flattened
+from ..._values.types.type_text import FLAG_NAME
 
 
 class Schema(msgspec.Struct):
@@ -95,6 +97,7 @@ class _Describer:
                 choices.names |= {name: members[name].value for name in sorted(members)}
             elif isinstance(one, seen.LiteralType):
                 choices.values += [value for value in one.values if value is not None]
+                choices.names |= one.names if isinstance(one, MemberLiteral) else {}
                 found += [Member(NONE)] if None in one.values else []
             else:
                 found.append(self._member(one))
@@ -115,6 +118,9 @@ class _Describer:
             return Member("tuple", [self.members(item) for item in info.item_types])
         if isinstance(info, seen.DictType):
             return Member("dict", [self.members(info.key_type), self.members(info.value_type)])
+        if isinstance(info, WrappedType):
+            flags = info.cls.__members__ if info.name == FLAG_NAME else {}
+            return Member(info.name, names={name: flags[name].value for name in sorted(flags)})
         if isinstance(info.cls, JsonType):
             return Member("Json")
         return self._record(info)
@@ -145,8 +151,3 @@ class _Describer:
             return bytes(in_format(DATASTORE_FORMAT, encode, default))
         except TypeError, ValueError, OverflowError, msgspec.MsgspecError:
             return None
-
-
-def flattened(info: seen.Type) -> list[seen.Type]:
-    info = bare(info)
-    return [member for one in info.types for member in flattened(one)] if isinstance(info, seen.UnionType) else [info]

@@ -22,6 +22,7 @@ import msgspec
 from ..._tables.table_dict import stored_attribute
 from ..._util.canonical import SETS
 from ..._util.models import generic_origin, unset_names
+from ..._util.wrapped_values import unwrapped, wrapper_name
 from ..._values.codec.compare import field_names, is_model_class
 from ..._values.types.additions import Addition
 from ..._values.types.table_types import TableBacked
@@ -113,9 +114,18 @@ class Canonicalizer:
     Args:
         part_fields: The fields of each `Replicated` class in the state.
         hidden: The fields of records that the active class version does not have.
+        has_objects: Whether the state's types have a `frozendict`, a URL or the like. In any other state, such a value
+            keeps the form that it has on members with the previous release.
     """
 
-    def __init__(self, part_fields: Mapping[type, Collection[str]], hidden: Collection[Addition] = ()) -> None:
+    def __init__(
+        self,
+        part_fields: Mapping[type, Collection[str]],
+        hidden: Collection[Addition] = (),
+        *,
+        has_objects: bool = False,
+    ) -> None:
+        self._has_objects = has_objects
         self._part_fields = part_fields
         self._hidden = {(generic_origin(one.cls), one.attribute) for one in hidden if one.cls and one.complete}
         self._hidden_keys = {one.name: one.version for one in hidden if not one.complete}
@@ -191,8 +201,10 @@ class Canonicalizer:
         if issubclass(kind, SEQUENCES):
             count = len(self.hidden_fields(kind))
             return (lambda value: self.convert(value[:-count])) if count else self.convert
-        if issubclass(kind, dict):
+        if issubclass(kind, dict) or (self._has_objects and kind is frozendict):
             return self._dict
+        if self._has_objects and wrapper_name(kind) is not None:
+            return lambda value: self._as_plain(unwrapped(value))
         if issubclass(kind, TableBacked):
             return lambda table: {"table": [self.convert(entry) for entry in table.entries()]}
         if issubclass(kind, SETS):

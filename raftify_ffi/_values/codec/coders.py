@@ -6,6 +6,7 @@ msgspec decodes and validates a model as a stand-in Struct, and likewise each re
 the real objects. It does not visit the values that contain no model.
 """
 
+import functools
 import typing
 from collections.abc import Callable
 from typing import Annotated, Any, Final, NamedTuple, Union
@@ -15,8 +16,11 @@ from msgspec import UNSET, msgpack
 from msgspec import inspect as seen
 
 from ..._util.large_values import safe_encode
-from ..._util.models import UNSET_KEY, new_model, stored_entries
+from ..._util.models import UNSET_KEY, model_builder, stored_entries
 from ..._util.numpy_numbers import encode_numpy
+from ..._util.stored_objects import Objects, StoredObjects
+from ..._util.wrapped_values import wrapper_name
+from ..types.converted_types import ConvertedType, scalar_loader
 from ..types.model_fields import model_fields
 from ..types.records import class_of
 from ..types.resolving import resolved
@@ -25,6 +29,7 @@ from ..types.type_info import (
     annotation_of,
     bare,
     constraints,
+    flattened,
     needs_stand_ins,
     rebuilt,
     type_info,
@@ -50,24 +55,29 @@ def _encode_model_or_numpy(value: Any) -> Any:
     return stored_entries(value) if is_model_class(type(value)) else encode_numpy(value)
 
 
-#: By whether they accept models, and numpy's numbers.
-_ENCODERS: Final = {
-    (False, False): msgpack.Encoder(),
-    (False, True): msgpack.Encoder(enc_hook=encode_numpy),
-    (True, False): msgpack.Encoder(enc_hook=_encode_model),
-    (True, True): msgpack.Encoder(enc_hook=_encode_model_or_numpy),
-}
-_SAFE_ENCODERS: Final = {key: safe_encode(one) for key, one in _ENCODERS.items()}
+def _encode_object_or_numpy(objects: StoredObjects, value: Any) -> Any:
+    cls = type(value)
+    return objects(value) if is_model_class(cls) or wrapper_name(cls) else encode_numpy(value)
 
 
-def encoder(*, models: bool, numpy: bool = False) -> Encode:
+@functools.lru_cache(maxsize=1024)
+def _encoder_for(models: Objects, numpy: bool) -> msgpack.Encoder:
+    if isinstance(models, StoredObjects):
+        return msgpack.Encoder(enc_hook=functools.partial(_encode_object_or_numpy, models) if numpy else models)
+    if models:
+        return msgpack.Encoder(enc_hook=_encode_model_or_numpy if numpy else _encode_model)
+    return msgpack.Encoder(enc_hook=encode_numpy if numpy else None)
+
+
+def encoder(*, models: Objects, numpy: bool = False) -> Encode:
     """Returns an encoder for values that are small, or have just been decoded (`large_values.py`)."""
-    return _ENCODERS[models, numpy].encode
+    return _encoder_for(models, numpy).encode
 
 
-def safe_encoder(*, models: bool, numpy: bool = False) -> Encode:
+@functools.lru_cache(maxsize=1024)
+def safe_encoder(*, models: Objects, numpy: bool = False) -> Encode:
     """Returns a slightly slower encoder, for values of any size."""
-    return _SAFE_ENCODERS[models, numpy]
+    return safe_encode(_encoder_for(models, numpy))
 
 
 def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = True, is_call: bool = False) -> Decode:
@@ -120,6 +130,8 @@ class _Plan(NamedTuple):
 class _Planner:
     def __init__(self, is_call: bool) -> None:
         self._is_call = is_call
+        #: The plans of models by the id of their type, because one model may occur in many places.
+        self._models: dict[int, _Plan] = {}
 
     def plan(self, info: seen.Type) -> _Plan:
         if not needs_stand_ins(info):
@@ -128,8 +140,12 @@ class _Planner:
         info = bare(info)
         if isinstance(info, seen.UnionType):
             return self._union(info)
+        if isinstance(info, ConvertedType):
+            return _Plan(rebuilt(info, annotation_of), info.load)
         if isinstance(info, ModelType):
-            return self._model(info)
+            if id(info) not in self._models:
+                self._models[id(info)] = self._model(info)
+            return self._models[id(info)]
         if isinstance(info, seen.TypedDictType):
             return self._typed_dict(info)
         if hasattr(info, "fields"):
@@ -139,8 +155,14 @@ class _Planner:
         return self._container(info)
 
     def _union(self, info: seen.UnionType) -> _Plan:
-        plans = [self.plan(one) for one in _members_of(info)]
-        builds = {_class_of_values(plan.stand_in): plan.build for plan in plans if plan.build is not None}
+        members = _members_of(info)
+        plans = [self.plan(one) for one in members]
+        builds: dict[type, _Build | None] = {}
+        for member, plan in zip(members, plans):
+            if isinstance(converted := bare(member), ConvertedType):
+                builds |= dict.fromkeys(converted.stored_classes, scalar_loader(flattened(info)))
+            elif plan.build is not None:
+                builds[_class_of_values(plan.stand_in)] = plan.build
 
         def build(value: Any) -> Any:
             build_member = builds.get(type(value))
@@ -149,18 +171,20 @@ class _Planner:
         return _Plan(Union[tuple(plan.stand_in for plan in plans)], build)  # noqa: UP007  (known only at run time)
 
     def _container(self, info: Any) -> _Plan:
-        inner = info.value_type if isinstance(info, seen.DictType) else info.item_type
-        item, build_item = self.plan(inner)
-        assert build_item is not None
+        inner = [info.key_type, info.value_type] if isinstance(info, seen.DictType) else [info.item_type]
+        plans = {id(one): self.plan(one) for one in inner}
+        build_first, build_item = plans[id(inner[0])].build, plans[id(inner[-1])].build or _unchanged
 
-        stand_in = rebuilt(info, lambda one: item if one is inner else annotation_of(one))
+        stand_in = rebuilt(info, lambda one: plans[id(one)].stand_in)
         cls = _class_of_values(stand_in)
         if limits := constraints(info):
             stand_in = Annotated[stand_in, msgspec.Meta(**limits)]
 
-        if cls is dict:
-            return _Plan(stand_in, lambda items: dict(zip(items, map(build_item, items.values()))))
-        return _Plan(stand_in, lambda items: cls(map(build_item, items)))
+        if not isinstance(info, seen.DictType):
+            return _Plan(stand_in, lambda items: cls(map(build_item, items)))
+        if build_first is None:
+            return _Plan(stand_in, lambda items: cls(zip(items, map(build_item, items.values()))))
+        return _Plan(stand_in, lambda items: cls(zip(map(build_first, items), map(build_item, items.values()))))
 
     def _tuple(self, info: seen.TupleType) -> _Plan:
         plans = [self.plan(one) for one in info.item_types]
@@ -204,7 +228,7 @@ class _Planner:
         names = [field.name for field in info.fields]
         stand_ins, nested = self._fields(info)
         optional = [] if self._is_call else [field.name for field in model_fields(cls) if field.has_constant_default]
-        create_with_defaults = constructor(cls)
+        create, create_with_defaults = model_builder(cls), constructor(cls)
         checks_unset = self._is_call
 
         def build(record: Any) -> Any:
@@ -222,9 +246,13 @@ class _Planner:
             for name in optional:
                 if fields[name] is UNSET:
                     return create_with_defaults(fields | {UNSET_KEY: unset})
-            return new_model(cls, fields, fields.keys() - unset)
+            return create(cls, fields, fields.keys() - unset)
 
         return _Plan(struct_like(info, stand_ins | {UNSET_KEY: list[str]}, {*optional, UNSET_KEY}), build)
+
+
+def _unchanged(value: Any) -> Any:
+    return value
 
 
 def _members_of(info: seen.Type) -> list[seen.Type]:

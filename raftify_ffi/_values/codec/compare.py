@@ -21,8 +21,10 @@ import msgspec
 from msgspec import msgpack
 
 from ..._util.canonical import SETS, ordered
-from ..._util.models import generic_origin, is_model, undeclared_attributes
+from ..._util.models import allows_extra, generic_origin, is_model, model_field_names, undeclared_attributes
 from ..._util.numpy_numbers import encode_numpy, without_numpy
+from ..._util.stored_objects import StoredObjects
+from ..._util.wrapped_values import wrapper_name
 from ..types.defaults import is_constant_factory
 from ..types.model_fields import model_fields
 from ..types.table_types import UnpackedTable
@@ -40,6 +42,7 @@ _zone_of: Final = attrgetter("tzinfo", "fold")
 _fields_set_of: Final = attrgetter("__pydantic_fields_set__")
 #: The keys and values of a dict up to this size are compared as one column, which saves most of the calls.
 _MAX_SMALL_DICT_ITEMS: Final = 8
+_ANY_OBJECTS: Final = StoredObjects()
 _MISSING: Final[Any] = dataclasses.MISSING
 
 
@@ -58,7 +61,7 @@ is_model_class: Final = _cached(is_model)
 def field_names(cls: type[Any]) -> tuple[str, ...] | None:
     """Returns the fields of a dataclass, a Struct or a pydantic model, and None for any other class."""
     if is_model_class(cls):
-        return tuple(cls.model_fields)
+        return model_field_names(cls)
     if issubclass(cls, msgspec.Struct):
         return cls.__struct_fields__
     return tuple(field.name for field in dataclasses.fields(cls)) if dataclasses.is_dataclass(cls) else None
@@ -75,10 +78,14 @@ def is_frozen(cls: Any) -> bool:
 
 def is_immutable(value: Any, models: Container[type] | None = None) -> bool:
     """Returns whether a value of a supported type, and everything in it, can never change. If `models` is given, no
-    other pydantic model counts as supported.
+    other pydantic model counts as supported, nor does any other object that msgspec cannot decode.
     """
     if isinstance(value, (tuple, frozenset)):
         return all(is_immutable(item, models) for item in value)
+    if models is None and type(value) is frozendict:
+        return all(map(is_immutable, value.items()))
+    if models is None and wrapper_name(type(value)) is not None:
+        return True
     if models is not None and is_model_class(type(value)) and type(value) not in models:
         return False
     if (names := field_names(type(value))) is None:
@@ -145,7 +152,7 @@ def _identical_of(kind: type[Any], left: list[Any], right: list[Any]) -> bool:
         if kind in _SEQUENCES or not has_extra_attributes(kind, left + right):
             return _identical_items(left, right)
         return False
-    if issubclass(kind, enum.Enum):
+    if issubclass(kind, enum.Enum) or wrapper_name(kind) is not None:
         return left == right
     if kind in SETS:
         found = set(map(type, chain.from_iterable(left + right)))
@@ -208,6 +215,8 @@ class _Walk:
         value = value.copy() if isinstance(value, UnpackedTable) else without_numpy(value)
         if _has_other_class(value, decoded) and (self._exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
+        elif type(decoded) is frozendict and isinstance(value, (dict, frozendict)):
+            yield from self.compare(dict(value), dict(decoded))
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:
             if isinstance(value, dict) and isinstance(decoded, dict) and len(value) == len(decoded):
                 yield from self._dicts(value, decoded)
@@ -263,7 +272,9 @@ class _Walk:
 
 
 def _fields_set_changes(model: Any, decoded: Any) -> Iterator[str]:
-    for name in sorted(_fields_set_of(model) ^ _fields_set_of(decoded)):
+    """Extra attributes are always restored as set."""
+    names = _fields_set_of(model) ^ _fields_set_of(decoded)
+    for name in sorted(names & type(model).model_fields.keys() if allows_extra(type(model)) else names):
         yield f"a {type(model).__name__} whose model_fields_set would be restored with a change in {name!r}"
 
 
@@ -332,6 +343,10 @@ def _loses_its_class(value: Any, decoded: Any) -> bool:
 
 
 def _converts_to(value: Any, decoded: Any) -> bool:
+    if wrapper_name(type(value)) is not None:
+        return False  # a secret must not become a plain string
+    if wrapper_name(type(decoded)) is not None:
+        return type(value) in (str, bytes)
     if type(value) is int and type(decoded) is str:
         return False  # a large int, in a union with str
     if isinstance(value, enum.Enum) and isinstance(decoded, enum.Enum):
@@ -343,7 +358,7 @@ def _converts_to(value: Any, decoded: Any) -> bool:
 
 
 def _sort_key(value: Any) -> bytes:
-    return _encode(ordered(value, digits=True, offsets=True, models=True))
+    return _encode(ordered(value, digits=True, offsets=True, models=_ANY_OBJECTS))
 
 
 def _changed(value: Any, decoded: Any) -> str:

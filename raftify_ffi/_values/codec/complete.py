@@ -61,7 +61,7 @@ def _stand_in(info: seen.Type) -> Any:
 
     info = bare(info)
     members = [bare(one) for one in info.types] if isinstance(info, seen.UnionType) else [info]
-    selects_by_tag = sum(isinstance(one, seen.StructType) for one in members) > 1
+    selects_by_tag = sum(isinstance(one, (seen.StructType, ModelType)) for one in members) > 1
     stand_ins = [_member(one, selects_by_tag) for one in members]
 
     has_ints = int in stand_ins or any(map(takes_ints, members))
@@ -90,18 +90,22 @@ def _record(info: Any, selects_by_tag: bool) -> Any:
     fields = {one.encode_name: _stand_in(one.type) for one in info.fields}
     is_array = isinstance(info, seen.NamedTupleType) or getattr(info, "array_like", False)
 
-    if isinstance(info, seen.StructType) and info.tag_field is not None:
+    optional = set()
+    if isinstance(info, ModelType):
+        fields[UNSET_KEY] = msgspec.Raw
+        optional.add(UNSET_KEY)
+
+    if getattr(info, "tag_field", None) is not None:
         if selects_by_tag:
-            return _struct_of(fields, set(), tag=info.tag, tag_field=info.tag_field, array_like=is_array)
+            fields.pop(info.tag_field, None)  # it may be a field of a model
+            return _struct_of(fields, optional, tag=info.tag, tag_field=info.tag_field, array_like=is_array)
         fields = {info.tag_field: msgspec.Raw, **fields}  # a single Struct would not require its tag
 
     if is_array:
         return _array_of(list(fields.values()))
     if isinstance(info, seen.TypedDictType):
         return _struct_of(fields, {one.encode_name for one in info.fields if not one.required})
-    if isinstance(info, ModelType):
-        return _struct_of(fields | {UNSET_KEY: msgspec.Raw}, {UNSET_KEY})
-    return _struct_of(fields, set())
+    return _struct_of(fields, optional)
 
 
 def _struct_of(fields: dict[str, Any], optional: set[str], **options: Any) -> Any:

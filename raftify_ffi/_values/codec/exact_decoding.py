@@ -11,21 +11,20 @@ import dataclasses
 import functools
 import typing
 from collections.abc import Callable, Container
-from typing import Any, Final, Union
+from typing import Any, Union
 
 import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from ..._util.models import UNSET_KEY, generic_origin, new_model
+from ..._util.models import UNSET_KEY, generic_origin, model_builder
+from ..types.converted_types import WrappedType
 from ..types.model_fields import model_fields
 from ..types.type_info import ModelType, bare, rebuilt, type_info
 from ..types.type_text import typed_dict
 from .compare import field_names, is_model_class
 from .model_marks import MARK_TYPES
-
-#: The class attribute in which the stand-in for a record keeps the real class.
-_REAL_CLASS_ATTRIBUTE: Final = "__stands_in_for__"
+from .stand_in_loader import REAL_CLASS_ATTRIBUTE, stand_in_loader
 
 
 class StoredDecoder:
@@ -46,22 +45,31 @@ class StoredDecoder:
         self._restore_default = restore_default
         self._encode = encode
         self._keep_ints = keep_ints
-        self._type = stand_in = self._stand_in(type_info(annotation))
+        info = type_info(annotation)
+        self._load = stand_in_loader(info)
+        self._type = stand_in = self._stand_in(info)
         self._strict = msgpack.Decoder(stand_in).decode
         self._lenient = msgpack.Decoder(stand_in, strict=False).decode
 
     def decode(self, data: Any) -> Any:
         try:
-            return self._build(self._strict(data))
+            return self._finish(self._strict(data))
         except msgspec.ValidationError:
-            return self._build(self._lenient(data))  # an int beyond 64 bits is stored as text
+            return self._finish(self._lenient(data))  # an int beyond 64 bits is stored as text
 
     def convert(self, plain: Any) -> Any:
         """Like `decode`, for data that has been decoded without its type."""
         try:
-            return self._build(msgspec.convert(plain, self._type))
+            return self._finish(msgspec.convert(plain, self._type))
         except msgspec.ValidationError:
-            return self._build(msgspec.convert(plain, self._type, strict=False))
+            return self._finish(msgspec.convert(plain, self._type, strict=False))
+
+    def _finish(self, stand_in: Any) -> Any:
+        try:
+            loaded = self._load(stand_in)
+        except ValueError as error:
+            raise msgspec.ValidationError(str(error)) from error
+        return self._build(loaded)
 
     def _stand_in(self, kind: seen.Type) -> Any:
         kind = bare(kind)
@@ -82,16 +90,18 @@ class StoredDecoder:
         if isinstance(kind, ModelType) and self._restore_default is not None:
             annotations |= MARK_TYPES
         stand_in = _record_like(kind, cls, annotations)
-        setattr(stand_in, _REAL_CLASS_ATTRIBUTE, cls)
+        setattr(stand_in, REAL_CLASS_ATTRIBUTE, cls)
         return stand_in
 
     def _build(self, value: Any) -> Any:
         kind = type(value)
         if kind is dict:
             return {self._build(key): self._build(item) for key, item in value.items()}
+        if kind is frozendict:
+            return frozendict(self._build(dict(value)))
         if kind in (list, tuple, set, frozenset):
             return kind(map(self._build, value))
-        cls = getattr(kind, _REAL_CLASS_ATTRIBUTE, None)
+        cls = getattr(kind, REAL_CLASS_ATTRIBUTE, None)
         return value if cls is None else self._build_record(cls, value)
 
     def _build_record(self, cls: Any, record: Any) -> Any:
@@ -162,6 +172,8 @@ def struct_like(kind: Any, entries: dict[str, Any], optional: Container[str]) ->
     fields = []
     for number, (name, annotation) in enumerate(entries.items()):
         default = msgspec.UNSET if name in optional else msgspec.NODEFAULT
+        if name == getattr(kind, "tag_field", None):  # msgspec reads this field of a model as the tag
+            name, default = "__tag__", kind.tag
         fields.append((f"field{number}", annotation, msgspec.field(name=name, default=default)))
 
     is_tuple = isinstance(kind, seen.NamedTupleType)
@@ -178,6 +190,8 @@ def struct_like(kind: Any, entries: dict[str, Any], optional: Container[str]) ->
 
 
 def takes_ints(kind: seen.Type) -> bool:
+    if isinstance(kind, WrappedType):
+        return int in kind.stored_classes
     if isinstance(kind, seen.EnumType):
         return any(isinstance(member.value, int) for member in kind.cls)
     return any(isinstance(value, int) for value in kind.values) if isinstance(kind, seen.LiteralType) else False
@@ -218,7 +232,7 @@ def constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
 
 @functools.lru_cache(maxsize=1024)
 def _model_constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
-    declared = model_fields(cls)
+    declared, new_model = model_fields(cls), model_builder(cls)
 
     def create(given: dict[str, Any]) -> Any:
         unset = list(given.get(UNSET_KEY) or ())

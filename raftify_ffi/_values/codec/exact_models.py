@@ -92,7 +92,9 @@ class ExactModels:
         return encode(ordered(value, digits=True, offsets=True, times=times, models=self._entries_of))
 
     def _entries_of(self, model: Any) -> dict[str, Any]:
-        entries, marks = stored_entries(model), self.marks_of(model)
+        objects = self._kind.models
+        entries: dict[str, Any] = objects(model) if callable(objects) else stored_entries(model)
+        marks = self.marks_of(model)
         for name in marks.get(DEFAULTS_KEY, ()):
             del entries[name]
         return entries | marks

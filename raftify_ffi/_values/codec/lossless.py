@@ -24,11 +24,14 @@ from msgspec import msgpack
 
 from ..._util.large_values import SMALL_SIZE, check_room, decimal_size
 from ..._util.models import is_pydantic_utc
+from ..._util.stored_objects import combined
+from ..._util.wrapped_values import unwrapped
 from ..types.added_values import types_within
 from ..types.annotations import Kind
+from ..types.converted_types import MemberLiteral, WrappedType
 from ..types.json_type import JSON_SCALARS, MAX_ARGUMENT_DEPTH, JsonType, json_size
 from ..types.records import class_of, is_plain_record
-from ..types.type_info import ModelType, bare, constraints
+from ..types.type_info import FrozenDictType, ModelType, bare, constraints
 from .coders import decoder, encoder, safe_encoder
 from .compare import EXACT_EQUALITY_TYPES
 
@@ -63,7 +66,7 @@ class LosslessEncoder:
     def __init__(self, annotation: Any, info: seen.Type, kinds: Collection[Kind]) -> None:
         self._annotation = annotation
         self._info = info
-        has_models = any(kind.models for kind in kinds)
+        has_models = combined(kind.models for kind in kinds)
         self._encode, self._encode_small = safe_encoder(models=has_models), encoder(models=has_models)
         self._has_hooks = any(kind.hooks for kind in kinds)
         #: A type with an `init=False` field is encoded through `ordered`, which also sorts its sets.
@@ -176,7 +179,9 @@ def _check_of(info: Any, depth: int, in_model: bool = False) -> _Check:
     if isinstance(info, seen.EnumType):
         return _enum_check(info.cls)
     if isinstance(info, seen.LiteralType):
-        return _literal_check(info.values)
+        return _literal_check(_exact_members(info) if isinstance(info, MemberLiteral) else info.values)
+    if isinstance(info, WrappedType):
+        return _Check(test=_wrapped_test(info))
     if isinstance(getattr(info, "cls", None), JsonType):
         return _Check(JSON_SCALARS - {str}, partial(json_size, depth=min(depth, info.cls.depth)), str)
     if depth == 0:
@@ -268,6 +273,28 @@ def _enum_check(cls: type[enum.Enum]) -> _Check:
     )
 
 
+def _exact_members(info: MemberLiteral) -> tuple[Any, ...]:
+    """Leaves out the members that `_enum_check` would."""
+    return tuple(member for member, value in zip(info.members, info.values) if _encode(member) == _encode(value))
+
+
+def _wrapped_test(info: WrappedType) -> _Test:
+    (stored_class,) = info.stored_classes
+
+    def is_restored(value: Any) -> int:
+        if not isinstance(value, info.cls):
+            return 0
+        stored = value.value if stored_class is int else unwrapped(value)
+        try:
+            restored = info.load(stored)
+        except _CODEC_ERRORS:
+            return 0
+        is_equal = type(stored) is stored_class and type(restored) is type(value) and restored == value
+        return is_equal and 1 + (0 if stored_class is int else len(stored))
+
+    return is_restored
+
+
 def _literal_check(literals: tuple[Any, ...]) -> _Check:
     by_class = {cls: {one for one in literals if type(one) is cls} for cls in set(map(type, literals))}
 
@@ -336,8 +363,9 @@ def _dict_test(info: seen.DictType, depth: int, in_model: bool) -> _Test:
     if any(isinstance(one, (seen.DataclassType, seen.StructType)) for one in key_types):
         return _reject  # a map in a key cannot be decoded without its type
 
-    keys_pass = _as_test_of_all(_check_of(info.key_type, depth, in_model), dict)
-    values_pass = _as_test_of_all(_check_of(info.value_type, depth, in_model), type({}.values()))
+    cls: Any = frozendict if isinstance(info, FrozenDictType) else dict
+    keys_pass = _as_test_of_all(_check_of(info.key_type, depth, in_model), cls)
+    values_pass = _as_test_of_all(_check_of(info.value_type, depth, in_model), type(cls().values()))
 
     def entries_pass(value: Any) -> int:
         keys = keys_pass(value)

@@ -11,7 +11,7 @@ from msgspec import msgpack
 from ..._util.models import UNSET_KEY, generic_origin, unset_names
 from ..types.annotations import Kind, analyze_type
 from ..types.json_type import JsonType, json_type
-from ..types.type_info import ModelType, annotation_of, bare, constraints, type_info
+from ..types.type_info import FrozenDictType, ModelType, annotation_of, bare, constraints, type_info
 from .compare import has_extra_attributes, is_model_class
 from .exact_models import ExactModels
 from .model_marks import DEFAULTS_KEY, MARK_TYPES
@@ -19,6 +19,7 @@ from .value_codec import Codec
 
 _PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
     seen.DictType: dict,
+    FrozenDictType: frozendict,
     seen.TypedDictType: dict,
     seen.ListType: list,
     seen.SetType: set,
@@ -144,10 +145,10 @@ class Shape:
         has_strays = not hasattr(cls, "__post_init__") and has_extra_attributes(cls, [value])
         if has_strays or any(item is _UNSET for _, _, item in fields):
             return None
-        if isinstance(info, seen.StructType) and info.tag_field is not None:
-            fields.insert(0, (info.tag_field, self._nested(type(info.tag)), info.tag))
+        if isinstance(info, (seen.StructType, ModelType)) and _has_tag_besides_fields(info):
+            fields.insert(0, (str(info.tag_field), self._nested(type(info.tag)), info.tag))
         if isinstance(info, ModelType):
-            if not value.model_fields_set <= {one.name for one in info.fields}:
+            if not value.model_fields_set <= {*(one.name for one in info.fields), *(value.model_extra or ())}:
                 return None
             if unset := [name for name in unset_names(value) if name not in hidden]:
                 fields.append((UNSET_KEY, self._shape_of(_NAMES), unset))
@@ -155,6 +156,10 @@ class Shape:
         is_map = not getattr(info, "array_like", False)
         named = [(msgpack.encode(name) if is_map else b"", shape, item) for name, shape, item in fields]
         return Record(is_map, named, {one.name: self._shape_of(one.type) for one in active})
+
+
+def _has_tag_besides_fields(info: seen.StructType | ModelType) -> bool:
+    return info.tag_field is not None and all(one.encode_name != info.tag_field for one in info.fields)
 
 
 _UNSET: Final[Any] = msgspec.UNSET

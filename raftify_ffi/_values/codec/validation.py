@@ -16,6 +16,9 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
+from ..._context.moment import replays_format_before
+from ..._formats import OBJECT_TYPES_FORMAT
+from ..._util.stored_objects import Objects
 from ..types.added_values import types_within
 from ..types.records import class_of, is_plain_record, slot_fields
 from ..types.type_info import bare
@@ -25,7 +28,7 @@ from .compare import field_names, is_model_class
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 
 
-def contents(value: Any, enters_models: bool = True) -> Iterator[tuple[type, list[Any]]]:
+def contents(value: Any, enters_models: Objects = True) -> Iterator[tuple[type, list[Any]]]:
     """Yields the value and everything in it, breadth first, grouped by type."""
     level = [value]
     while level:
@@ -34,7 +37,7 @@ def contents(value: Any, enters_models: bool = True) -> Iterator[tuple[type, lis
             if issubclass(kind, type):
                 continue  # an object refers to its class, too
             yield kind, ones
-            if issubclass(kind, _CONTAINERS):
+            if issubclass(kind, _CONTAINERS) or (kind is frozendict and not replays_format_before(OBJECT_TYPES_FORMAT)):
                 # For a dict these are its values, and its keys unless it has only ever had str keys.
                 below += gc.get_referents(*ones)
             elif is_model_class(kind):
@@ -47,7 +50,8 @@ def contents(value: Any, enters_models: bool = True) -> Iterator[tuple[type, lis
 
 def _values_of_model(model: Any) -> list[Any]:
     """A model from `model_construct` may lack fields."""
-    return list(map(model.__dict__.get, field_names(type(model)) or ()))
+    values = list(map(model.__dict__.get, field_names(type(model)) or ()))
+    return [*values, model.model_extra] if model.__pydantic_extra__ else values
 
 
 def _by_type(values: list[Any]) -> dict[type, list[Any]]:

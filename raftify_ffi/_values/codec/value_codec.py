@@ -16,6 +16,7 @@ import msgspec
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
 from ..._formats import EXACT_VALUE_FORMAT
 from ..._util.canonical import encode, ordered
+from ..._util.stored_objects import Objects
 from ..types.added_values import find_value
 from ..types.additions import fill, strip, unknown_items_in
 from ..types.annotations import Kind
@@ -252,7 +253,7 @@ def _decoder_of_field(cls: Any, name: str) -> Decode:
     return decoder(annotation_of(field.type), field.type)
 
 
-def types_in(value: Any, enters_models: bool = True) -> set[type]:
+def types_in(value: Any, enters_models: Objects = True) -> set[type]:
     """Returns the types of the value and of everything in it."""
     return {kind for kind, _ in contents(value, enters_models)}
 

@@ -6,6 +6,7 @@ from ..._util.models import UNSET_KEY
 from ..types.stored_types import NONE, RECORD, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
 from ..types.type_syntax import Named, Record, TypeSyntax, Value, parse_type
 
+_KINDS: Final = {"null": NONE, "frozendict": "dict"}
 _BOOLS: Final = {"true": True, "false": False}
 
 
@@ -37,7 +38,7 @@ def _named(named: Named) -> Member:
         return Member(VARIABLE_TUPLE, [_members(items[0])])
     if named.name in ("list", "set", "frozenset") and not items:
         return Member(named.name, [[]])
-    return Member(NONE if named.name == "null" else named.name, list(map(_members, items)))
+    return Member(_KINDS.get(named.name, named.name), list(map(_members, items)))
 
 
 def _record(record: Record) -> Member:

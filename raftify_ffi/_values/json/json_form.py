@@ -12,11 +12,14 @@ from typing import Any, Final
 from msgspec import Raw, msgpack
 
 from ..._util.models import UNSET_KEY
+from ..._util.wrapped_values import SECRET_NAMES, URL_NAMES
 from ..codec.model_marks import DEFAULTS_KEY, GENERIC_KEY
 from ..types.json_type import MAX_DEPTH
 from ..types.stored_types import NONE, RECORD, VALUES, VARIABLE_TUPLE, Member, type_text
+from ..types.type_text import WRAPPED_TYPES
 from .json_scalars import TEXT_FORMS, Choices, DecimalNumber, Float, Int, MemberForm, WholeNumber
 from .json_text import InvalidValue, UnknownField, at, quoted
+from .json_wrapped import Secret, Url, has_secrets
 from .untyped import decode_untyped
 
 _encode: Final = msgpack.Encoder().encode
@@ -33,12 +36,15 @@ SkipsField = Callable[[str], bool]
 class JsonForm:
     """The JSON form of one type. Use `json_form` to create one."""
 
-    def __init__(self, name: str, members: list[MemberForm], *, has_large_ints: bool = False) -> None:
+    def __init__(
+        self, name: str, members: list[MemberForm], *, has_large_ints: bool = False, has_secrets: bool = False
+    ) -> None:
         """Of the members that read a value, the first gets it."""
         self._name = name if len(name) <= _MAX_TYPE_CHARACTERS else name[:_MAX_TYPE_CHARACTERS] + "…"
         self._members = members
+        self._quoted = _kind_of_json if has_secrets else quoted
         #: The stored types that JSON has as they are.
-        self._plain_types = {type(None), bool, int} if has_large_ints else {type(None), bool, int, str}
+        self._plain_types = {type(None), bool, int} if has_large_ints or has_secrets else {type(None), bool, int, str}
 
         is_union = sum(one is not _NONE for one in members) > 1
         self._wrappers = {one.wrapper for one in members if is_union and one.wrapper}
@@ -69,7 +75,7 @@ class JsonForm:
             member = self._reader_of(value)
 
         if member is None:
-            raise InvalidValue(f"expected {self._name}, got {quoted(value)}")
+            raise InvalidValue(f"expected {self._name}, got {self._quoted(value)}")
         return member.store(value)
 
     def reads(self, value: Any) -> bool:
@@ -84,6 +90,12 @@ class JsonForm:
             if member.reads(value):
                 return member
         return None
+
+
+def _kind_of_json(value: Any) -> str:
+    """Describes a value that may contain a secret."""
+    kinds: dict[type, str] = {dict: "an object", list: "an array", str: "a string"}
+    return kinds.get(type(value), "another value")
 
 
 def show_untyped(stored: Any) -> Any:
@@ -137,7 +149,7 @@ class _Tuple(MemberForm):
 
     def store(self, value: list[Any]) -> list[Any]:
         if len(value) != len(self._items):
-            raise InvalidValue(f"expected an array of length {len(self._items)}, got {quoted(value)}")
+            raise InvalidValue(f"expected an array of length {len(self._items)}, got one of length {len(value)}")
         return [at(number, form.store, item) for number, (form, item) in enumerate(zip(self._items, value))]
 
 
@@ -208,6 +220,7 @@ def _dict_form(key: list[Member], value: list[Member], skips: SkipsField | None)
     kinds |= {type(choice).__name__ for one in key for choice in one.values}
 
     cls: type[_Dict] = _DictAsPairs
+    kinds = {WRAPPED_TYPES[kind].__name__ if kind in WRAPPED_TYPES else kind for kind in kinds}
     if kinds <= TEXT_FORMS.keys() - {"bytes"}:
         cls = _DictAsObject
     elif kinds == {"int"}:
@@ -282,7 +295,9 @@ class _Record(MemberForm):
 
         entries = {}
         if self._tag is not None:
-            entries[self._tag[0]] = given.pop(*self._tag)
+            entries[self._tag[0]] = self._tag[1]
+            if self._tag[0] not in self._fields:
+                given.pop(self._tag[0], None)
         for name, item in given.items():
             if name in self._fields:
                 entries[name] = at(name, self._fields[name].store, item)
@@ -332,6 +347,7 @@ def json_form(members: list[Member], skips: SkipsField | None = None) -> JsonFor
     forms += [Choices(one.values) for one in members if one.kind == VALUES]
     forms += [Int(is_beside_str="str" in kinds)] * ("int" in kinds)
     forms += [form for kind, form in TEXT_FORMS.items() if kind in kinds]
+    forms += [_wrapped_form(one) for one in members if one.kind in WRAPPED_TYPES]
     forms += [_FLOAT] * ("float" in kinds) + [DecimalNumber()] * ("Decimal" in kinds)
     forms += [WholeNumber()] * (kinds - {NONE} == {"int"})
     forms += [_array_form(one, skips) for one in members if one.kind in _ARRAYS]
@@ -344,7 +360,18 @@ def json_form(members: list[Member], skips: SkipsField | None = None) -> JsonFor
     forms += [_Record(one, skips, needs_tag=False) for one in records if one.tag is None]
 
     has_large_ints = "int" in kinds and kinds.isdisjoint(("str", "Decimal"))
-    return JsonForm(type_text(members), forms, has_large_ints=has_large_ints)
+    return JsonForm(type_text(members), forms, has_large_ints=has_large_ints, has_secrets=has_secrets(members))
+
+
+def _wrapped_form(member: Member) -> MemberForm:
+    stored_class = WRAPPED_TYPES[member.kind]
+    if stored_class is int:
+        return Int(is_beside_str=True)
+    if member.kind in URL_NAMES:
+        return Url(member.kind)
+
+    plain = TEXT_FORMS[stored_class.__name__]
+    return Secret(plain, stored_class, is_masked=member.is_masked) if member.kind in SECRET_NAMES else plain
 
 
 def _array_form(member: Member, skips: SkipsField | None) -> MemberForm:

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from .additions import Path, marked_fields, steps_to_fields
+from .additions import Path, marked_fields, steps_to_fields, tag_step
 from .since import ADDED_MEMBERS, VALUE_MARKER
 
 
@@ -28,8 +28,8 @@ def types_within(kind: Any, path: Path = (), since: int = 0) -> Iterator[tuple[A
     """Yields a result of `type_info` and all types within it. Each comes with its path, and with the version that added
     the field around it, or 0. The step `("keys", 0)` selects the keys of a map.
     """
-    if isinstance(kind, seen.StructType) and kind.tag is not None:
-        path = (*path, ("tag", (0 if kind.array_like else kind.tag_field, kind.tag)))
+    if (step := tag_step(kind)) is not None:
+        path = (*path, step)
     yield kind, path, since
 
     if isinstance(kind, seen.Metadata):

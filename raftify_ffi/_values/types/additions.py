@@ -22,7 +22,7 @@ from ..codec.coders import decoder
 from .defaults import equals_default
 from .record_hints import record_hints
 from .since import Since
-from .type_info import ModelType, annotation_of, slow_patterns_in, without_patterns
+from .type_info import ModelType, annotation_of, objects_in, slow_patterns_in, type_info, without_patterns
 
 _encode: Final = msgpack.Encoder().encode
 _read_record: Final = msgpack.Decoder(dict[str, msgspec.Raw]).decode
@@ -166,11 +166,12 @@ def added(
             f"`{name}: Annotated[…, Since({version})] = …`"
         )
     try:
-        decode = decoder(annotation)
-        values = [decode(_canonical(factory())) for _ in range(2)]
+        info = type_info(annotation)
+        decode, canonical = decoder(annotation, info), functools.partial(_canonical, info)
+        values = [decode(canonical(factory())) for _ in range(2)]
     except (TypeError, ValueError, OverflowError, msgspec.MsgspecError) as error:
         raise TypeError(f"{where}: the default does not match the type: {error}") from None
-    data, again = map(_canonical, values)
+    data, again = map(canonical, values)
     if data != again:
         raise TypeError(f"{where}: the default must be the same on every node, but its factory returns other values")
     newer = [one for one in inner if one.version > version]
@@ -178,8 +179,8 @@ def added(
     return [addition, *(one.below(("key", name)) for one in newer)]
 
 
-def _canonical(value: Any) -> bytes:
-    return _encode(ordered(value, offsets=True, models=True))
+def _canonical(info: seen.Type, value: Any) -> bytes:
+    return _encode(ordered(value, offsets=True, models=objects_in(info) or True))
 
 
 def additions_in(kind: Any) -> Iterator[Addition]:
@@ -216,11 +217,17 @@ def _within(kind: Any, of_record: Callable[[Any], Iterator[Addition]]) -> Iterat
     elif isinstance(kind, seen.DictType):
         _reject_in_key(kind.key_type)
         yield from (one.below(("values", 0)) for one in _within(kind.value_type, of_record))
-    elif isinstance(kind, seen.StructType) and kind.tag is not None:
-        step = "tag", (0 if kind.array_like else kind.tag_field, kind.tag)
+    elif (step := tag_step(kind)) is not None:
         yield from (one.below(step) for one in of_record(kind))
     elif isinstance(kind, _RECORD_KINDS):
         yield from of_record(kind)
+
+
+def tag_step(kind: Any) -> tuple[str, Any] | None:
+    """Returns the step that selects a tagged Struct or model from its union."""
+    if getattr(kind, "tag", None) is None:
+        return None
+    return "tag", (0 if getattr(kind, "array_like", False) else kind.tag_field, kind.tag)
 
 
 def steps_to_fields(record: Any) -> Iterator[tuple[seen.Field, tuple[str, Any]]]:

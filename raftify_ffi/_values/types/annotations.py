@@ -4,7 +4,6 @@ codec, and builds the type text that nodes compare in a state's head.
 
 import collections
 import dataclasses
-import enum
 import json
 import typing
 from collections.abc import Iterable
@@ -13,9 +12,12 @@ from typing import Any, Final, NamedTuple
 from msgspec import inspect as seen
 
 from ..._util.models import UNSET_KEY, is_model
+from ..._util.stored_objects import Objects
+from ..._util.wrapped_values import SECRET_NAMES
 from ..codec.compare import is_frozen
 from .added_values import AddedValue, added_values_in, marked_values
 from .additions import Addition, additions_in, marked_fields, reject_misplaced
+from .converted_types import MemberLiteral, WrappedType
 from .generics import open_parameters
 from .json_type import JsonType
 from .resolving import resolved
@@ -23,24 +25,29 @@ from .table_types import TableBacked
 from .type_info import (
     COLLECTION_TYPES,
     SCALAR_NAMES,
+    FrozenDictType,
     ModelType,
+    all_types,
     bare,
     constraints,
     has_models,
+    objects_in,
     recursion_error,
     type_info,
 )
+from .type_text import FLAG_NAME
 
 #: The supported types, for messages.
 SUPPORTED_TYPES: Final = (
-    "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Enum, Literal, list, set, frozenset, tuple, dict, "
-    "dataclasses, pydantic models, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
+    "bool, int, float, str, bytes, None, datetime, date, time, timedelta, Decimal, UUID, Path, Enum, Literal, list, set, frozenset, "
+    "tuple, dict, frozendict, dataclasses, pydantic's models, URLs and secrets, NamedTuple, TypedDict, msgspec.Struct and raftify_ffi.Json"
 )
 NOT_STATE_ADVICE: Final = (
     "Whatever commands change must be a declared field to be replicated, such as `next_id: int` for a counter. "
     "Keep only what is not state, such as a logger, at module level or in a ClassVar"
 )
 _JSON_ADVICE: Final = "raftify_ffi.Json, as in `dict[str, Json]`"
+_MODEL_FIELD_ADVICE: Final = "Declare the field with a supported type, such as str, and check it in a field_validator"
 #: What to write instead of the common collections that are not supported.
 _REPLACEMENTS: Final[dict[object, str]] = {
     collections.defaultdict: "Use a dict, with `setdefault` in commands and `get` in queries",
@@ -110,8 +117,8 @@ class Kind(NamedTuple):
     hidden_values: tuple[AddedValue, ...] = ()
     #: The text and the class of each record and enum in it, for messages.
     classes: tuple[tuple[str, Any], ...] = ()
-    #: Whether it contains a pydantic model, which msgspec does not support natively.
-    models: bool = False
+    #: Whether it contains a pydantic model or another object that msgspec does not support. The encoders take it.
+    models: Objects = False
     #: Whether it is the type of an argument. Only then do `info` and `text` have the constraints of models.
     is_argument: bool = False
 
@@ -129,7 +136,7 @@ class _TypeWalk:
 
     def __init__(self, version: int | None = None) -> None:
         self._version = version
-        self.has_additions = self.named_tuples = self.times = self.json = self.models = False
+        self.has_additions = self.named_tuples = self.times = self.json = False
         self.fixed = True
         self.sets = self.ints = self.floats = self.nans = self.records = self.dataclasses = self.dates = self.hooks = (
             self.unassigned
@@ -172,17 +179,27 @@ class _TypeWalk:
                 )
             if has_models(kind.key_type):
                 raise TypeError("a dict key cannot contain a pydantic model; use a NamedTuple")
-            self.fixed = False
+            if any(isinstance(one, WrappedType) and one.name in SECRET_NAMES for one in all_types(kind.key_type)):
+                raise TypeError("a dict key cannot contain a secret, because keys are not masked; make it a value")
+            is_frozendict = isinstance(kind, FrozenDictType)
+            self.fixed &= is_frozendict
             key, value = self._hashable(kind.key_type, f"{path}[key]"), self.text(kind.value_type, f"{path}[value]")
-            return f"dict[{key}, {value}]{_limits(kind)}"
+            return f"{'frozendict' if is_frozendict else 'dict'}[{key}, {value}]{_limits(kind)}"
         if isinstance(kind, seen.UnionType):
             return " | ".join(sorted(filter(None, (self.text(one, path + _member_path(one)) for one in kind.types))))
-        if isinstance(kind, seen.EnumType) and not issubclass(kind.cls, enum.Flag):
+        if isinstance(kind, seen.EnumType):
             members = {name: one.value for name, one in kind.cls.__members__.items() if one.value not in hidden}
             self.enums[path] = {name: json.dumps(value) for name, value in members.items()}
             text = _values(one.value for one in kind.cls if one.value not in hidden)
             self.classes.append((text, kind.cls))
             return text
+        if isinstance(kind, WrappedType):
+            if kind.name == FLAG_NAME:
+                self.enums[path] = {name: json.dumps(one.value) for name, one in kind.cls.__members__.items()}
+            return kind.name
+        if isinstance(kind, MemberLiteral):
+            names = {name: json.dumps(value) for name, value in kind.names.items() if value not in hidden}
+            self.enums[path] = self.enums.get(path, {}) | names
         if isinstance(kind, seen.LiteralType):
             return _values(value for value in kind.values if value not in hidden)
         if isinstance(kind, (seen.StructType, seen.DataclassType, seen.TypedDictType, seen.NamedTupleType)):
@@ -214,7 +231,7 @@ class _TypeWalk:
                 f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
                 f"`one: {name}`, `many: dict[str, {name}]`"
             )
-        advice = _REPLACEMENTS.get(origin, _advice_for_model_field(name) if is_in_model else NOT_STATE_ADVICE)
+        advice = _REPLACEMENTS.get(origin, _MODEL_FIELD_ADVICE if is_in_model else NOT_STATE_ADVICE)
         raise TypeError(
             f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
             f"Supported types: {SUPPORTED_TYPES}"
@@ -237,7 +254,7 @@ class _TypeWalk:
             raise recursion_error(cls)
         ordered = isinstance(kind, seen.NamedTupleType)
         self.named_tuples |= ordered
-        tag = ""
+        tag = "" if getattr(kind, "tag", None) is None else f"{kind.tag_field}={json.dumps(kind.tag)}"  # type: ignore[union-attr]
         self.records = True
         self.hooks |= isinstance(kind, (seen.StructType, seen.DataclassType)) and hasattr(cls, "__post_init__")
         if isinstance(kind, seen.StructType):
@@ -248,9 +265,7 @@ class _TypeWalk:
                 )
             self.fixed &= cls.__struct_config__.frozen
             ordered = kind.array_like
-            tag = "" if kind.tag is None else f"{kind.tag_field}={json.dumps(kind.tag)}"
         elif isinstance(kind, ModelType):
-            self.models = True
             self.fixed &= is_frozen(cls)
         elif isinstance(kind, seen.DataclassType):
             if not hasattr(cls, "__dataclass_params__"):
@@ -293,21 +308,10 @@ class _TypeWalk:
             raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
 
 
-def _advice_for_model_field(type_name: str) -> str:
-    if type_name in ("SecretStr", "SecretBytes"):
-        plain = type_name.removeprefix("Secret").lower()
-        return f"Store a hash of the secret, or declare the field as `{plain} = Field(repr=False, exclude=True)`"
-
-    advice = "Declare the field with a supported type, such as str, and check it in a field_validator"
-    if type_name.endswith(("Url", "Dsn")):
-        return f"{advice}. For a URL, return `str(TypeAdapter(HttpUrl).validate_python(value))` from it"
-    return advice
-
-
 def _member_path(kind: seen.Type) -> str:
     """Distinguishes the members of a union that could otherwise contain enums at the same path."""
     kind = bare(kind)
-    if isinstance(kind, seen.StructType) and kind.tag is not None:
+    if isinstance(kind, (seen.StructType, ModelType)) and kind.tag is not None:
         return f"[{kind.tag}]"
     if isinstance(kind, seen.EnumType):
         return "[str]" if any(isinstance(one.value, str) for one in kind.cls) else "[int]"
@@ -330,6 +334,7 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
     reject_misplaced(annotation)
     info = type_info(annotation, is_argument=is_argument)
     kind = bare(info)
+    objects = objects_in(info)
     found = _TypeWalk(version)
     text = found.text(info)
     values = tuple(added_values_in(info)) if found.has_added_values else ()
@@ -361,7 +366,7 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
         flat=frozenset(
             part.cls
             for part in parts
-            if isinstance(part, _RECORD_KINDS) and not found.models and all(map(_is_plain, part.fields))
+            if isinstance(part, _RECORD_KINDS) and not objects and all(map(_is_plain, part.fields))
         ),
         container=containers.get(type(kind)) if not _limits(kind) else None,
         version=version,
@@ -370,7 +375,7 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
         added_values=values,
         hidden_values=tuple(one for one in values if version is not None and one.version > version),
         classes=tuple(found.classes),
-        models=found.models,
+        models=objects,
         is_argument=is_argument,
     )
 

@@ -6,9 +6,10 @@ from typing import Annotated, Any
 import msgspec
 
 from .annotations import analyze_type
+from .converted_types import ANY_IS_JSON
 from .json_type import Json
 from .resolving import resolved, with_arguments, without_alias
-from .type_info import ANY_IS_JSON, all_types, is_parameter_default
+from .type_info import all_types, is_parameter_default
 
 
 def with_any_as_json(annotation: Any) -> Any:

@@ -3,16 +3,19 @@
 It imports from pydantic only once it has been given a model, so the application has imported it already.
 """
 
+import enum
+import functools
 import re
 import typing
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from typing import Annotated, Any, Final, Literal, NamedTuple, Optional, Union
 
 import msgspec
 lazy import pydantic
 
+from ..._util.models import EXTRA_FIELD, allows_extra
 from .defaults import is_constant_factory
 from .generics import filled
 from .json_type import Json
@@ -61,8 +64,14 @@ class ModelField(NamedTuple):
         return is_added or self.default is not msgspec.NODEFAULT or is_constant_factory(self.factory)
 
 
-def model_fields(cls: Any) -> list[ModelField]:
+def model_fields(cls: Any) -> tuple[ModelField, ...]:
     """Returns the fields of a model in the order of their declaration."""
+    return _fields_of(cls, cls.__pydantic_complete__)
+
+
+@functools.lru_cache(maxsize=1024)
+def _fields_of(cls: Any, is_complete: bool) -> tuple[ModelField, ...]:
+    """The fields change when the model's forward references are resolved."""
     parameters = cls.__pydantic_generic_metadata__["parameters"]
     type_defaults = {one: one.__default__ for one in parameters if one.has_default()}
 
@@ -83,7 +92,15 @@ def model_fields(cls: Any) -> list[ModelField]:
         aliases = [getattr(one, "path", [one])[0] for one in aliases]
         keywords = (name, *(one for one in aliases if isinstance(one, str)))
         fields.append(ModelField(name, annotation, meaning, default, factory, keywords))
-    return fields
+    return (*fields, _extra_field(cls)) if allows_extra(cls) else tuple(fields)
+
+
+def _extra_field(cls: Any) -> ModelField:
+    """A model may declare the type of its extra attributes, as `__pydantic_extra__: dict[str, int]`."""
+    annotation = getattr(cls.__pydantic_extra_info__, "annotation", None)
+    if annotation is None or annotation == dict[str, Any]:
+        annotation = dict[str, Json]
+    return ModelField(EXTRA_FIELD, annotation, resolved(annotation), msgspec.NODEFAULT, dict, ())
 
 
 def prepare_model(cls: Any) -> None:
@@ -93,25 +110,17 @@ def prepare_model(cls: Any) -> None:
         raise TypeError("BaseModel has no fields to store; name your own model")
     if not all(one.has_default() for one in cls.__pydantic_generic_metadata__["parameters"]):
         raise TypeError(f"{name} is generic; give it concrete type arguments, as in `{name.partition('[')[0]}[int]`")
-    if cls.__pydantic_root_model__:
-        raise TypeError(f"{name} is a RootModel, which is not supported; use the type of `{name}.root` instead")
     if cls.model_config.get("table"):
         raise TypeError(f"{name} is a database table, whose rows belong to a session; use a model without table=True")
-    if cls.model_config.get("extra") == "allow":
-        raise TypeError(
-            f'{name} has extra="allow", but extra attributes have no declared type; remove that option, and keep '
-            "them in a field such as `details: dict[str, JsonValue]`"
-        )
 
     for attribute in cls.__private_attributes__:
         raise TypeError(
             f"{name}.{attribute} is a private attribute, which would not be stored; make it a field, or compute it "
             "in a property"
         )
-    if cls.model_post_init is not pydantic.BaseModel.model_post_init or hasattr(cls, "__post_init__"):
-        hook = "__post_init__" if hasattr(cls, "__post_init__") else "model_post_init"
+    if hasattr(cls, "__post_init__"):
         raise TypeError(
-            f"{name}.{hook} is not supported, because it would not run when a model is decoded; set fields in a "
+            f"{name}.__post_init__ is not supported, because pydantic does not call it; set fields in a "
             '`@model_validator(mode="after")`, and compute anything else in a property'
         )
 
@@ -124,6 +133,7 @@ class FieldTranslator:
 
     def __init__(self, cls: Any, keeps_limits: bool) -> None:
         self._keeps_limits = keeps_limits
+        self._uses_enum_values = bool(cls.model_config.get("use_enum_values"))
         options = {name: cls.model_config.get(f"str_{name}") for name in (*_LENGTHS, *_CASE_OPTIONS)}
         self._string_limits = {name: option for name, option in options.items() if option is not None}
 
@@ -146,9 +156,10 @@ class FieldTranslator:
         if origin in UNIONS:
             return self._union(annotation, limits)
 
-        is_of_pydantic = isinstance(annotation, type) and annotation.__module__.startswith("pydantic.")
-        if is_of_pydantic and annotation.__name__ in VALIDATED_TYPES:
-            annotation, implied = VALIDATED_TYPES[annotation.__name__]
+        if self._uses_enum_values:
+            annotation = _as_values(annotation)
+        if (validated := _validated_type(annotation)) is not None:
+            annotation, implied = validated
             limits = implied | limits
         elif annotation is str:
             limits = self._string_limits | limits
@@ -179,6 +190,28 @@ class FieldTranslator:
             members = [self.translate(one) for one in typing.get_args(annotation)]
             self._keeps_limits = keeps_limits
         return Union[tuple(members)]  # noqa: UP007  (the members are only known at run time)
+
+
+def _validated_type(annotation: Any) -> tuple[type, _Limits] | None:
+    """Returns the plain type of the values, if this class only names their validator."""
+    if not isinstance(annotation, type):
+        return None
+    for base in annotation.__mro__:
+        if base.__module__.startswith("pydantic.") and base.__name__ in VALIDATED_TYPES:
+            return VALIDATED_TYPES[base.__name__]
+
+    if issubclass(annotation, datetime) and hasattr(annotation, "__get_pydantic_core_schema__"):
+        with suppress(ValueError):
+            sample = pydantic.TypeAdapter(annotation).validate_python(datetime(2000, 1, 1, tzinfo=UTC))
+            return (datetime, {}) if type(sample) is datetime else None
+    return None
+
+
+def _as_values(annotation: Any) -> Any:
+    """With `use_enum_values`, a field holds the values of its enum."""
+    if isinstance(annotation, type) and issubclass(annotation, enum.Enum) and not issubclass(annotation, enum.Flag):
+        return Literal[tuple(member.value for member in annotation)]
+    return annotation
 
 
 def flat_metadata(metadata: Iterable[Any]) -> list[Any]:

@@ -60,7 +60,9 @@ class Resolver:
         if isinstance(annotation, typing.TypeVar) and annotation.has_default() and annotation.__bound__ is None:
             marker = msgspec.Meta(extra={PARAMETER_DEFAULT: True})
             return self._replaced_by(Annotated[self.resolve(annotation.__default__), marker])
-        return with_arguments(annotation, self.resolve)
+
+        annotation = with_arguments(annotation, self.resolve)
+        return self._replaced_by(Any) if origin in UNIONS and _is_any_value(annotation) else annotation
 
     def _replaced_by(self, annotation: Any) -> Any:
         self.differs_from_msgspec = True
@@ -98,6 +100,12 @@ def _with_type_arguments(alias: typing.TypeAliasType, arguments: tuple[Any, ...]
     for parameter in omitted:
         given[parameter] = filled(parameter.__default__, given)
     return filled(alias.__value__, given)
+
+
+def _is_any_value(union: Any) -> bool:
+    """`Any` includes the other members. The text of `Any | None` has both, and must not change."""
+    members = [one for one in map(without_metadata, union_members(union)) if one is not type(None)]
+    return any(one is Any for one in members) and any(one is not Any for one in members)
 
 
 def _is_json_value(annotation: Any) -> bool:

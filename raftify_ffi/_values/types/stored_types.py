@@ -18,7 +18,7 @@ class Member(msgspec.Struct, omit_defaults=True):
     kind: str
     #: The types within a container or a table.
     items: list[list[Member]] = []
-    #: For an enum or a `Literal`: its values, and the names that any of them have had.
+    #: For an enum or a `Literal`: its values, and the names that any of them have had. A `Flag` has only names.
     values: list[Any] = []
     names: dict[str, Any] = {}
     #: For a record. They are sorted by name, unless it is encoded as an array.
@@ -28,6 +28,8 @@ class Member(msgspec.Struct, omit_defaults=True):
     is_model: bool = False
     #: The name of a record's class. Only `OwnSchema` and a listing for admins have it. It is never recorded.
     class_name: str = ""
+    #: Whether its JSON form hides a secret. It is never recorded either.
+    is_masked: bool = False
 
     @property
     def identity(self) -> tuple[str, bool, str]:

@@ -10,12 +10,25 @@ import msgspec
 from msgspec import inspect as seen
 
 from ..._old_data.slow_patterns import is_slow
-from ..._util.models import is_model
+from ..._util.models import MODEL_KEY, allows_extra, is_model
+from ..._util.stored_objects import Objects, StoredObjects
+from .converted_types import (
+    ANY_IS_JSON,
+    ConvertedType,
+    JsonFromAny,
+    MemberLiteral,
+    WrappedType,
+    converted_type,
+    default_as_json,
+    reject_ambiguous,
+    with_merged_enums,
+)
 from .json_type import Json
 from .model_fields import FieldTranslator, is_fixed_tuple, model_fields, prepare_model
+from .model_unions import Tag, tags_of
 from .record_hints import is_record, mirror_of, record_hints
 from .resolving import PARAMETER_DEFAULT, UNIONS, resolved, union_members, with_arguments, without_metadata
-from .type_text import SCALARS
+from .type_text import FLAG_NAME, SCALARS, WRAPPED_TYPES
 
 SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
 COLLECTION_TYPES: Final[dict[type[seen.Type], Any]] = {
@@ -29,16 +42,20 @@ _CONSTRAINT_NAMES: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "m
 #: The attributes in which a type holds other types, apart from the fields of a record.
 _SINGLE_TYPES: Final = ("type", "item_type", "key_type", "value_type")
 _TYPE_TUPLES: Final = ("types", "item_types")
-#: The key in `Meta.extra` that makes `Any` mean `Json` within a type (`any_as_json.py`).
-ANY_IS_JSON: Final = "raftify_any_is_json"
-
-
-class JsonFromAny(seen.CustomType):
-    """`Json` where a record's class says `Any`, which msgspec's own decoder of that class would not check."""
+#: The key in `Meta.extra` with the type that a placeholder stands for.
+_CONVERTED: Final = "raftify_converted"
 
 
 class ModelType(seen.DataclassType):
-    """A pydantic model. Its `fields` do not include the reserved key (`_util/models.py`)."""
+    """A pydantic model. Its `fields` do not include the reserved keys (`_util/models.py`)."""
+
+    #: Only in a union of several models (`model_unions.py`). It is one of the fields, or else `MODEL_KEY`.
+    tag_field: str | None = None
+    tag: str | int | None = None
+
+
+class FrozenDictType(seen.DictType):
+    """Unlike msgspec's class of this name, it is a kind of dict."""
 
 
 class MirroredField(seen.Field):
@@ -67,10 +84,12 @@ def all_types(info: seen.Type) -> Iterator[Any]:
 
 
 def needs_stand_ins(info: seen.Type) -> bool:
-    """Whether the type has records that msgspec cannot decode and validate as their own classes."""
+    """Whether the type has records or scalars that msgspec cannot decode and validate as their own classes."""
     has_any = False
     for one in all_types(info):
-        if isinstance(one, ModelType) or any(type(field) is MirroredField for field in getattr(one, "fields", ())):
+        if isinstance(one, (ModelType, ConvertedType)) or any(
+            type(field) is MirroredField for field in getattr(one, "fields", ())
+        ):
             return True
         has_any |= type(one) is JsonFromAny
     return has_any and any(hasattr(one, "fields") for one in all_types(info))
@@ -78,6 +97,18 @@ def needs_stand_ins(info: seen.Type) -> bool:
 
 def has_models(info: seen.Type) -> bool:
     return any(isinstance(one, ModelType) for one in all_types(info))
+
+
+def objects_in(info: seen.Type) -> Objects:
+    """Returns what the encoders need for the values of this type."""
+    types = list(all_types(info))
+    models = [one for one in types if isinstance(one, ModelType)]
+    named = frozenset(one.cls for one in models if one.tag_field == MODEL_KEY)
+
+    has_other_objects = any(isinstance(one, (WrappedType, FrozenDictType)) for one in types)
+    if named or has_other_objects or any(allows_extra(one.cls) for one in models):
+        return StoredObjects(named)
+    return bool(models)
 
 
 def repeats(info: seen.Type, category: type[seen.Type]) -> bool:
@@ -130,6 +161,7 @@ class _Inspection:
         self._records: dict[Any, Any] = {}
         #: The model or the record that each placeholder stands for.
         self._placeholders: dict[type, Any] = {}
+        self._converted: list[seen.Type] = []
 
     def info_of(self, annotation: Any) -> seen.Type:
         info = self._expanded(seen.type_info(self._with_placeholders(annotation)))
@@ -139,24 +171,44 @@ class _Inspection:
             if type(one) is seen.Metadata and ANY_IS_JSON in (one.extra or ()):
                 marked.append(one)
 
+        for one in all_types(info) if self._converted else ():
+            reject_ambiguous(flattened(one))
         for one in marked:  # its models have been expanded by now
             _replace_any(one)
+            if is_parameter_default(one):
+                one.type, one.extra = _as_json(one), None
         return info
 
-    def _with_placeholders(self, annotation: Any) -> Any:
-        """A placeholder is valid in the same unions as its class. That of a model is a dataclass."""
+    def _with_placeholders(self, annotation: Any, tags: dict[type, Tag] | None = None) -> Any:
+        """A placeholder is valid in the same unions as its class. `tags` are those of the union around the annotation."""
+        origin = typing.get_origin(annotation)
         if is_model(annotation):
-            placeholder = dataclasses.make_dataclass(annotation.__name__, [])
-            self._placeholders[placeholder] = annotation
-            return placeholder
+            return self._model_placeholder(annotation, (tags or {}).get(annotation))
         if is_record(annotation):
             return self._record_placeholder(annotation)
-        if typing.get_origin(annotation) in UNIONS:
-            _reject_crashing_union(annotation)
-            _reject_union_of_models(annotation)
+        if (converted := converted_type(annotation)) is not None:
+            self._converted.append(converted)
+            return Annotated[_stored_type(converted), msgspec.Meta(extra={_CONVERTED: len(self._converted) - 1})]
         if _is_generic_class(annotation):
             return annotation  # the error that rejects it would name the placeholder
-        return with_arguments(annotation, self._with_placeholders)
+
+        if origin in UNIONS:
+            _reject_crashing_union(annotation)
+            annotation = with_merged_enums(annotation)
+            if typing.get_origin(annotation) is Literal:
+                return self._with_placeholders(annotation)
+            tags = tags or tags_of(annotation)
+        elif origin is not Annotated:
+            tags = None
+        return with_arguments(annotation, lambda inner: self._with_placeholders(inner, tags))
+
+    def _model_placeholder(self, cls: Any, tag: Tag | None) -> type:
+        if tag is None:
+            placeholder = dataclasses.make_dataclass(cls.__name__, [])
+        else:
+            placeholder = msgspec.defstruct(cls.__name__, [], tag_field=tag[0], tag=tag[1])
+        self._placeholders[placeholder] = cls
+        return placeholder
 
     def _record_placeholder(self, record: Any) -> Any:
         """Returns the record itself if msgspec can inspect it. Its own decoder is faster than one with stand-ins."""
@@ -183,20 +235,35 @@ class _Inspection:
         if isinstance(info, seen.CustomType) and is_model(info.cls):
             return self._model_type(info.cls)  # within a record whose annotations only msgspec can evaluate
 
+        if isinstance(info, seen.FrozenDictType):
+            return FrozenDictType(*msgspec.structs.astuple(info))
+        if isinstance(info, seen.Metadata) and _CONVERTED in (info.extra or ()):
+            return self._converted_type(info)
+
         original = self._placeholders.get(info.cls) if isinstance(getattr(info, "cls", None), type) else None
         if is_model(original):
-            return self._model_type(original)
+            model = self._model_type(original)
+            is_tagged = isinstance(info, seen.StructType)
+            return ModelType(model.cls, model.fields, info.tag_field, info.tag) if is_tagged else model
         if original is not None:
             info.cls = original
             info.fields = tuple(MirroredField(*msgspec.structs.astuple(field)) for field in info.fields)
         return typing.cast("seen.Type", info)
 
+    def _converted_type(self, placeholder: Any) -> seen.Type:
+        converted = self._converted[placeholder.extra.pop(_CONVERTED)]
+        if constraints(placeholder.type):
+            raise TypeError("msgspec.Meta cannot constrain a path, a URL, a secret or a Flag; remove it")
+        return seen.Metadata(converted, extra=placeholder.extra) if placeholder.extra else converted
+
     def _model_type(self, cls: Any) -> ModelType:
+        if cls in self._within:
+            raise recursion_error(cls)
         if cls in self._models:
             return self._models[cls]
 
         prepare_model(cls)
-        model = self._models[cls] = ModelType(cls, ())
+        self._within.append(cls)
         translator = FieldTranslator(cls, keeps_limits=self._is_argument)
         fields = []
         for field in model_fields(cls):
@@ -209,8 +276,10 @@ class _Inspection:
 
             is_required = field.default is msgspec.NODEFAULT and field.factory is msgspec.NODEFAULT
             fields.append(seen.Field(field.name, field.name, info, is_required, field.default, field.factory))
-        model.fields = tuple(fields)
-        return model
+
+        self._within.pop()
+        self._models[cls] = ModelType(cls, tuple(fields))
+        return self._models[cls]
 
 
 def _convert_within(info: Any, convert: Callable[[seen.Type], seen.Type]) -> None:
@@ -234,7 +303,9 @@ def _replace_any(info: seen.Type) -> None:
 
 def _as_json(info: seen.Type) -> seen.Type:
     """Recorded schemas have `Json` for a type parameter without an argument, whatever its default."""
-    return JsonFromAny(Json) if isinstance(info, seen.AnyType) or is_parameter_default(info) else info
+    if is_parameter_default(info):
+        return default_as_json(bare(info))
+    return JsonFromAny(Json) if isinstance(info, seen.AnyType) else info
 
 
 def is_parameter_default(info: seen.Type) -> bool:
@@ -260,20 +331,12 @@ def _reject_crashing_union(union: Any) -> None:
         raise TypeError("a union cannot have both a fixed-length tuple and a type with limits; use a NamedTuple")
 
 
-def _reject_union_of_models(union: Any) -> None:
-    names = [one.__name__ for one in map(without_metadata, union_members(union)) if is_model(one)]
-    if len(names) > 1:
-        raise TypeError(
-            f"{' | '.join(names)} is a union of models, which cannot be told apart once encoded; use a model with "
-            f"one optional field for each, as in `{names[0].lower()}: {names[0]} | None = None`"
-        )
-
-
 def _reject_enums(info: seen.Type) -> None:
     """A nested record has its own options."""
     nested = {id(inner) for one in all_types(info) if isinstance(one, ModelType) for inner in all_types(one)}
     for one in all_types(info):
-        if isinstance(one, seen.EnumType) and id(one) not in nested:
+        is_enum = isinstance(one, seen.EnumType) or (isinstance(one, WrappedType) and one.name == FLAG_NAME)
+        if is_enum and id(one) not in nested:
             raise TypeError(
                 f"with use_enum_values=True, it holds plain values instead of members of {one.cls.__name__}; remove "
                 "that option, or declare the field as a Literal of those values"
@@ -287,9 +350,19 @@ def bare(kind: seen.Type) -> seen.Type:
     return kind
 
 
+def flattened(info: seen.Type) -> list[seen.Type]:
+    """Returns the members of a union and of the unions within it, or else the type, without metadata."""
+    info = bare(info)
+    return [member for one in info.types for member in flattened(one)] if isinstance(info, seen.UnionType) else [info]
+
+
+def _stored_type(info: WrappedType | MemberLiteral) -> Any:
+    return WRAPPED_TYPES[info.name] if isinstance(info, WrappedType) else Literal[info.values]
+
+
 def rebuilt(kind: Any, inner: Callable[[seen.Type], Any]) -> Any:
     """Converts a result of `type_info` back to an annotation, without its constraints. `inner` converts the types
-    within a container. The type must not be a union.
+    within a container. The type must not be a union. For a converted type, it returns what is stored.
     """
     if type(kind) in SCALAR_NAMES:
         return SCALARS[SCALAR_NAMES[type(kind)]]
@@ -300,7 +373,10 @@ def rebuilt(kind: Any, inner: Callable[[seen.Type], Any]) -> Any:
     if isinstance(kind, seen.TupleType):
         return tuple[tuple(map(inner, kind.item_types))]  # type: ignore[misc]
     if isinstance(kind, seen.DictType):
-        return dict[inner(kind.key_type), inner(kind.value_type)]  # type: ignore[misc]
+        cls: Any = frozendict if isinstance(kind, FrozenDictType) else dict
+        return cls[inner(kind.key_type), inner(kind.value_type)]
+    if isinstance(kind, WrappedType):
+        return _stored_type(kind)
     return Literal[kind.values] if isinstance(kind, seen.LiteralType) else kind.cls
 
 
@@ -315,5 +391,7 @@ def annotation_of(info: Any) -> Any:
     info = bare(info)
     if isinstance(info, seen.UnionType):
         return Union[tuple(map(annotation_of, info.types))]  # noqa: UP007  (the members are only known at run time)
+    if isinstance(info, ConvertedType):
+        return info.annotation
     base = rebuilt(info, annotation_of)
     return Annotated[base, msgspec.Meta(**limits)] if (limits := constraints(info)) else base

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, Literal, Union
 import msgspec
 
 from ..._old_data.slow_patterns import is_slow
+from ..._util.wrapped_values import PATH_NAME, URL_NAMES
 from .json_type import Json
 from .type_syntax import Member, Named, Record, TypeSyntax, Value, parse_type
 
@@ -32,12 +33,20 @@ SCALARS: Final[dict[str, Any]] = {
     "Decimal": decimal.Decimal,
     "UUID": uuid.UUID,
 }
+FLAG_NAME: Final = "Flag"
+#: What is stored for each of the types in `converted_types.py`, by its name.
+WRAPPED_TYPES: Final[dict[str, type]] = {
+    **dict.fromkeys((*URL_NAMES, PATH_NAME, "SecretStr"), str),
+    "SecretBytes": bytes,
+    FLAG_NAME: int,
+}
 _LITERAL_BY_NAME: Final[dict[str, Any]] = {"true": Literal[True], "false": Literal[False], "null": None}
 _COLLECTION_BY_NAME: Final[dict[str, Any]] = {
     "list": list,
     "set": set,
     "frozenset": frozenset,
     "dict": dict,
+    "frozendict": dict,
     "tuple": tuple,
 }
 _NEEDS_ESCAPE: Final = re.compile(r'["\\\x00-\x1f]')
@@ -82,6 +91,8 @@ class _Builder:
             return _LITERAL_BY_NAME[named.text]
         if named.items is None and named.name in SCALARS:
             return SCALARS[named.name]
+        if named.text in WRAPPED_TYPES:
+            return WRAPPED_TYPES[named.text]
         if named.items is None or named.name not in _COLLECTION_BY_NAME:
             raise ValueError(f"{self._text!r} contains a type that this release does not support: {named.name!r}")
         if not named.items and named.name != "tuple":
@@ -89,7 +100,7 @@ class _Builder:
 
         items = []
         for number, item in enumerate(named.items):
-            is_key = number == 0 and named.name in ("set", "frozenset", "dict")
+            is_key = number == 0 and named.name in ("set", "frozenset", "dict", "frozendict")
             builder = dataclasses.replace(self, _is_hashable=True) if is_key else self
             items.append(... if item.text == "..." else builder.union(item))
 
@@ -130,7 +141,7 @@ def _without_fixed_tuple(member: Any) -> Any:
 
 def _struct(fields: dict[str, Any], optional: set[str], tag: tuple[str, Any] | None, *, ordered: bool) -> Any:
     tag_field, value = tag or (None, None)
-    names = {f"field_{number}": name for number, name in enumerate(fields)}
+    names = {f"field_{number}": name for number, name in enumerate(fields) if name != tag_field}
     return msgspec.defstruct(
         "Record",
         [(one, fields[name], msgspec.UNSET if name in optional else msgspec.NODEFAULT) for one, name in names.items()],

@@ -1,8 +1,10 @@
 """Converts values to a type that is equal or wider, also if it consists of copies of the original classes."""
 
+import enum
 import operator
 import typing
 from collections.abc import Callable
+from pathlib import PurePath
 from typing import Any, Final
 
 import msgspec
@@ -11,11 +13,13 @@ from msgspec import inspect as seen
 from ..._context.moment import RUNNING
 from ..._formats import EXACT_MODEL_FORMAT
 from ..._util.models import UNSET_KEY, generic_origin, is_model, unset_names
+from ..._util.wrapped_values import unwrapped
 from ..codec.exact_decoding import constructor
 from ..stepwise import Convert, Steps, Stepwise, convert_entries, converted, converted_items
 from ..types.additions import marked_fields
+from ..types.converted_types import MemberLiteral, WrappedType
 from ..types.defaults import is_constant_factory
-from ..types.type_info import ModelType, bare, constraints, rebuilt, type_info
+from ..types.type_info import FrozenDictType, ModelType, constraints, flattened, rebuilt, type_info
 
 #: For each kind of limit: whether the new one allows at least as much as the old one. All others must be equal.
 _IS_LOOSER: Final = {
@@ -37,13 +41,6 @@ def widening(old: Any, new: Any) -> Convert | None:
     return unchanged if old == new else _widening(type_info(old), type_info(new))
 
 
-def members_of(kind: seen.Type) -> list[Any]:
-    kind = bare(kind)
-    if isinstance(kind, seen.UnionType):
-        return [member for one in kind.types for member in members_of(one)]
-    return [kind]
-
-
 def member_widening(old: Any, targets: list[Any]) -> tuple[Any, Convert] | None:
     """Returns the member of a new union that takes the values of an old member, and their conversion."""
     for target in sorted(targets, key=lambda target: type(target) is not type(old)):
@@ -53,9 +50,9 @@ def member_widening(old: Any, targets: list[Any]) -> tuple[Any, Convert] | None:
 
 
 def _widening(old: seen.Type, new: seen.Type) -> Convert | None:
-    targets = members_of(new)
+    targets = flattened(new)
     by_class: dict[type, Convert] = {}
-    for member in members_of(old):
+    for member in flattened(old):
         found = member_widening(member, targets)
         if found is None:
             return None
@@ -82,7 +79,9 @@ def _conversion_of(value: Any, by_class: dict[type, Convert]) -> Convert:
 def _classes_of(kind: Any) -> list[Any]:
     """Returns the classes that the values of a type have. The type must not be a union."""
     if isinstance(kind, seen.LiteralType):
-        return [type(value) for value in kind.values]
+        return [type(value) for value in _choices_of(kind).values()]
+    if isinstance(kind, WrappedType):
+        return [type(kind.cls()) if issubclass(kind.cls, PurePath) else kind.cls]
     if isinstance(kind, seen.TypedDictType):
         return [dict]
     annotation = rebuilt(kind, lambda _: object)
@@ -105,6 +104,8 @@ def _of_member(old: Any, new: Any) -> Convert | None:
         return _exact_float
     if type(old) is not type(new):
         return None
+    if isinstance(old, WrappedType):
+        return _of_wrapped(old, new)
     if isinstance(old, seen.CollectionType):
         return _of_collection(old, new)
     if isinstance(old, seen.DictType):
@@ -112,6 +113,19 @@ def _of_member(old: Any, new: Any) -> Convert | None:
     if isinstance(old, seen.TupleType):
         return _of_tuple(old, new)
     return unchanged
+
+
+def _of_wrapped(old: WrappedType, new: WrappedType) -> Convert | None:
+    """The new class may be a copy of the old one."""
+    if old.name != new.name:
+        return None
+    if not issubclass(old.cls, enum.Flag):
+        return lambda value: new.load(unwrapped(value))
+
+    members = new.cls.__members__
+    if any(name not in members or members[name].value != one.value for name, one in old.cls.__members__.items()):
+        return None
+    return lambda flag: new.load(flag.value)
 
 
 def _exact_float(number: int) -> float:
@@ -124,7 +138,7 @@ def _choices_of(kind: Any) -> dict[Any, Any]:
     """Returns the members of an enum, or the values of a `Literal`, by their stored values."""
     if isinstance(kind, seen.EnumType):
         return {member.value: member for member in kind.cls}
-    return {value: value for value in kind.values}
+    return dict(zip(kind.values, kind.members if isinstance(kind, MemberLiteral) else kind.values))
 
 
 def _of_choices(old: Any, new: Any) -> Convert | None:
@@ -162,6 +176,8 @@ def _of_dict(old: Any, new: Any) -> Convert | None:
         return None
     if key is unchanged and value is unchanged:
         return unchanged
+    if isinstance(new, FrozenDictType):
+        return lambda items: of_same_length(items, frozendict((key(name), value(item)) for name, item in items.items()))
     return to_dict(key, value)
 
 

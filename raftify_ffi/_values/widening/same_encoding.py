@@ -12,15 +12,16 @@ from msgspec import msgpack
 
 from ..types.additions import marked_fields
 from ..types.records import class_of, is_only_data
-from .converters import member_widening, members_of
+from ..types.type_info import flattened
+from .converters import member_widening
 
 _CHOICES: Final = (seen.EnumType, seen.LiteralType)
 
 
 def has_same_encoding(old: seen.Type, new: seen.Type, version: int) -> bool:
     """Whether `new` is wider, and has the same bytes for each old value in this class version."""
-    sources = members_of(old)
-    targets = members_of(new)
+    sources = flattened(old)
+    targets = flattened(new)
 
     # An int beyond 64 bits is stored as text, which a new member of the union could claim.
     added = set(map(type, targets)) - set(map(type, sources)) - {seen.NoneType, seen.FloatType}
@@ -64,7 +65,7 @@ def _has_unlisted_values(kind: Any) -> bool:
 def _is_same_key(old: seen.Type, new: seen.Type, version: int) -> bool:
     """Different keys could become equal in another record class."""
     nesting = ("fields", "item_type", "item_types")
-    is_flat = not any(hasattr(one, name) for one in members_of(old) for name in nesting)
+    is_flat = not any(hasattr(one, name) for one in flattened(old) for name in nesting)
     return (is_flat or old == new) and has_same_encoding(old, new, version)
 
 

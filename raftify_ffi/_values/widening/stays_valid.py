@@ -12,14 +12,15 @@ from msgspec import inspect as seen
 from ..codec.lossless import is_lossless
 from ..types.defaults import is_constant_factory
 from ..types.records import is_only_data
-from .converters import member_widening, members_of
+from ..types.type_info import flattened
+from .converters import member_widening
 from .same_encoding import has_same_encoding
 
 
 def stays_valid(old: seen.Type, new: seen.Type, version: int) -> bool:
     """Whether the conversion only moves values into new records, and adds valid defaults."""
-    sources = members_of(old)
-    targets = members_of(new)
+    sources = flattened(old)
+    targets = flattened(new)
     if set(map(type, targets)) - set(map(type, sources)) - {seen.NoneType}:
         return False  # a new member of the union could claim the encoding of an old value
 

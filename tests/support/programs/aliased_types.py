@@ -113,6 +113,7 @@ TYPES = [
     *(Scalar | list[int], MaybeInt | None, MaybeInt | list[str], UserId | int, Side | Literal["m"], Shade | None),
     *(Anything | None, dict[Anything, int], dict[UserId, Number], Annotated[Natural, msgspec.Meta(le=9)]),
     *(Annotated[Short, Field(max_length=3)], Annotated[Final[int], "note"], JsonValue, EmailStr, Short | None),
+    *(Any | int, Color | Literal[1], Side | None | Line, Color | Shade, Annotated[Any, "note"] | Any),
     *(Box, Box[Number], Box[Line], Bounded, Crate[int], MoreKeys, Sent, Step),
 ]
 

@@ -27,11 +27,6 @@ class Colour(enum.Enum):
     BLUE = "blue"
 
 
-class Rights(enum.IntFlag):
-    READ = 1
-    WRITE = 2
-
-
 @dataclasses.dataclass(frozen=True)
 class Money:
     amount: decimal.Decimal
@@ -128,7 +123,6 @@ def defined(annotation: Any) -> type[Replicated]:
     [
         (Any, "Any"),
         (list, r"Any is not supported, nor is a list .* write list\[int\]"),
-        (Rights, "Rights"),
         (object, "Any is not supported"),
         (Counter[str], "Counter .* Use a dict, and count"),
         (defaultdict[str, int], "defaultdict .* Use a dict, with `setdefault`"),

@@ -612,11 +612,6 @@ def test_a_member_that_missing_has_created_is_not_stored():
             deployment.run(put("a", [value]))
 
 
-def test_a_flag_cannot_be_stored():
-    with pytest.raises(TypeError, match="Access is not supported"):
-        users_of(enum.Flag("Access", ["READ", "WRITE"]))
-
-
 # ---- tighter constraints ---------------------------------------------------------------------------------------------
 
 PARIS = datetime(2027, 7, 1, tzinfo=ZoneInfo("Europe/Paris"))

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
+from ipaddress import IPv4Address
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeAliasType, TypeVar
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -397,13 +398,13 @@ class Private(BaseModel):
     _cache: int = 0
 
 
-class Hooked(BaseModel):
-    def model_post_init(self, context: Any) -> None:
-        pass
-
-
 class Tree(BaseModel):
     children: list[Tree]
+
+
+@dataclass
+class Painted:
+    color: Color
 
 
 def with_field(annotation: Any, **options: Any) -> Any:
@@ -414,16 +415,10 @@ def with_field(annotation: Any, **options: Any) -> Any:
     ("annotation", "message"),
     [
         (Private, "Private._cache is a private attribute.*make it a field"),
-        (Hooked, "Hooked.model_post_init is not supported.*model_validator"),
-        (with_field(int, extra="allow"), 'Model has extra="allow".*JsonValue'),
         (with_field(Any), "Model.value: Any is not supported.*pydantic.JsonValue"),
-        (with_field(list[Color], use_enum_values=True), "Model.value: with use_enum_values=True.*Literal"),
-        (with_field(Line | Point), r"Model.value: Line \| Point is a union of models.*one optional field for each"),
-        (Line | Point, "is a union of models"),
-        (with_field(pydantic.HttpUrl), "Model.value: .*Url is not supported.*such as str"),
-        (with_field(pydantic.SecretStr), "Model.value: SecretStr is not supported.*str = Field.repr=False"),
+        (with_field(Painted, use_enum_values=True), "Model.value: with use_enum_values=True.*Literal"),
+        (with_field(IPv4Address), "Model.value: IPv4Address is not supported.*such as str"),
         (Page, r"Page is generic.*Page\[int\]"),
-        (pydantic.RootModel[int], "is a RootModel"),
         (BaseModel, "name your own model"),
         (Tree, "Tree is recursive"),
         (dict[Point, int], "dict keys must be scalars"),
@@ -453,7 +448,7 @@ class Open(BaseModel, extra="allow"):
     [
         (Gift(item="tea"), "Gift, which would be restored as a different type"),
         (LINE.model_copy(update={"size": 1}), "the attribute Line.size"),
-        (Open(item="tea", count=1, size=1), "the attribute Open.size"),
+        (Open(item="tea", count=1, size=1), "Open.model_extra, which the declared type does not have"),
         (Line.model_construct(), "Line.item has no value"),
     ],
 )

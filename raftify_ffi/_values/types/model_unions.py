@@ -1,0 +1,47 @@
+"""Tells the models of a union apart, as a tag does for Structs."""
+
+import enum
+import typing
+from typing import Any, Literal
+
+from ..._util.models import MODEL_KEY, is_model, model_tag
+from .model_fields import model_fields
+from .resolving import union_members, without_metadata
+
+#: The key of a tag in the stored map, and its value.
+type Tag = tuple[str, str | int]
+
+
+def tags_of(union: Any) -> dict[type, Tag]:
+    """Returns the tag of each model, if the union has several. That is a field with one `Literal` value in each of
+    them, or else the name of the class.
+    """
+    models = list(dict.fromkeys(one for one in map(without_metadata, union_members(union)) if is_model(one)))
+    if len(models) < 2:
+        return {}
+
+    constants = [_constant_fields(cls) for cls in models]
+    for name in sorted(constants[0]):
+        values = [one.get(name) for one in constants]
+        if len(set(values)) == len(models) and len(set(map(type, values))) == 1:
+            return {cls: (name, one[name]) for cls, one in zip(models, constants)}
+
+    tags: dict[type, Tag] = {cls: (MODEL_KEY, model_tag(cls)) for cls in models}
+    if len(set(tags.values())) < len(models):
+        raise TypeError(
+            f"two models of {' | '.join(cls.__name__ for cls in models)} have the same name, which is stored to tell "
+            f'them apart; add `{MODEL_KEY} = "OtherName"` to one of the classes'
+        )
+    return tags
+
+
+def _constant_fields(cls: Any) -> dict[str, str | int]:
+    found = {}
+    for field in model_fields(cls):
+        literal = without_metadata(field.resolved)
+        if typing.get_origin(literal) is Literal and len(literal.__args__) == 1 and field.default is not None:
+            (value,) = literal.__args__
+            value = value.value if isinstance(value, enum.Enum) else value
+            if type(value) in (str, int):
+                found[field.name] = value
+    return found
