@@ -31,6 +31,7 @@ import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, delayed_ports, positive, table, take_turns
+lazy import datastore_reads
 lazy import datastore_rows  # it needs pydantic
 
 WORK = [Cell(128, 1), Cell(128, 16), Cell(128, 64), Cell(128, 256), Cell(128, 1024), Cell(16384, 64)]
@@ -178,6 +179,7 @@ def main() -> int:
         "--indexes", action="store_true", help="only the cost of an index, which a run without drivers includes"
     )
     parser.add_argument("--rows", action="store_true", help="only a datastore's writes, with four kinds of rows")
+    parser.add_argument("--queries", action="store_true", help="only a datastore's queries, reports and watches")
     parser.add_argument("--restart", action="store_true", help="only the restart of a datastore with two indexes")
     parser.add_argument(
         "--inflight",
@@ -197,7 +199,7 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
-    needs_no_driver = args.atomic or args.datastore or args.indexes or args.rows or args.restart
+    needs_no_driver = args.atomic or args.datastore or args.indexes or args.rows or args.queries or args.restart
     measures_all = not (args.drivers or args.archive or args.records or needs_no_driver)
     if args.atomic or measures_all:
         atomic.measure()
@@ -207,6 +209,8 @@ def main() -> int:
         indexes.measure()
     if args.rows:
         datastore_rows.measure_calls()
+    if args.queries:
+        datastore_reads.measure()
     if args.restart:
         datastore_rows.measure_restart()
     if needs_no_driver:

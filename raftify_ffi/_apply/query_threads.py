@@ -408,7 +408,7 @@ class QueryThreads:
 
     def _adjust_limit(self, thread: _Thread, ended: Query) -> None:
         if ended.ticket.is_rerun:
-            self._limit.slow_rerun_ended()
+            self._limit.slow_rerun_ended(time.monotonic())
 
         seconds = time.monotonic() - thread.detached_at
         if min(seconds, ended.seconds) > _BLOCKING_WAIT_S:

@@ -11,6 +11,8 @@ from typing import Final
 
 #: A query that has run for this long no longer keeps others from using the remaining threads.
 _MAX_DELAY_S: Final = 0.25
+#: The pause between two slow batches of reruns. A call needs several iterations of the event loop to reach the queue.
+_RERUN_REST_S: Final = 0.002
 #: A batch was computing, rather than sleeping, if it used this much CPU time and its process this many cores.
 _MIN_COMPUTING_S: Final = 0.002
 _MIN_COMPUTING_CORES: Final = 0.2
@@ -47,11 +49,12 @@ class ThreadLimit:
 
     def rerun_is_slow(self, now: float) -> None:
         self._slow_reruns += 1
+        self.reruns_resume_at = now + _RERUN_REST_S
         if self.useful_threads < min(self._slow_reruns, self._max_threads):
             self.reruns_resume_at = now + _MAX_DELAY_S
 
-    def slow_rerun_ended(self) -> None:
-        self.reruns_resume_at = 0.0
+    def slow_rerun_ended(self, now: float) -> None:
+        self.reruns_resume_at = now + _RERUN_REST_S
 
     def fast_rerun_ended(self) -> None:
         self._slow_reruns = 0

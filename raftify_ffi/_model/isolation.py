@@ -18,7 +18,7 @@ class Frozen(Protocol):
 
 
 class Isolation[F: Frozen](ABC):
-    """Used on the node's home loop only (S55, isolated queries)."""
+    """Used on the node's home loop only (S56, isolated queries)."""
 
     @abstractmethod
     def current(self) -> F | None:

@@ -1,1 +1,1 @@
-"""Isolates queries from commands, and finds the watches that a command affects (S55, isolated queries)."""
+"""Isolates queries from commands, and finds the watches that a command affects (S56, isolated queries)."""

@@ -469,7 +469,15 @@ async def test_a_fast_rerun_ends_a_series_of_slow_ones(tmp_path, monkeypatch):
         await raft.call(Reports.change)
         await anext(watch)
         limit.rerun_is_slow(0.0)
-        assert limit.reruns_resume_at == 0
+        assert limit.reruns_resume_at == thread_limit._RERUN_REST_S
+
+
+def test_slow_reruns_rest_so_that_calls_can_reach_the_queue():
+    limit = ThreadLimit(8)
+    limit.rerun_is_slow(10.0)
+    assert 10.0 < limit.reruns_resume_at < 10.1
+    limit.slow_rerun_ended(20.0)
+    assert 20.0 < limit.reruns_resume_at < 20.1
 
 
 @pytest.mark.parametrize("has_more_work", [False, True])
