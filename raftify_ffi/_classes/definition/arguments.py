@@ -17,6 +17,7 @@ from ..._util.stored_objects import combined
 from ..._values.codec.coders import decoder, encoder, safe_encoder
 from ..._values.codec.compare import identical, loss
 from ..._values.codec.complete import CompletenessCheck
+from ..._values.codec.foreign_defaults import with_foreign_defaults
 from ..._values.codec.lossless import LosslessEncoder
 from ..._values.codec.validation import check_shape, compare_shapes, keeps_shape
 from ..._values.codec.value_codec import has_offsets, is_exact
@@ -180,7 +181,7 @@ def _info_of(cls: type[Any], kinds: Mapping[str, Kind]) -> seen.StructType:
 
 
 def _decoder_of(cls: type[Any], kinds: Mapping[str, Kind], is_call: bool) -> Callable[[Any], Any]:
-    decode = decoder(cls, _info_of(cls, kinds), is_call=is_call)
+    decode = with_foreign_defaults(_info_of(cls, kinds), partial(decoder, cls, is_call=is_call))
     return partial(_decode_with_json, decode) if any(kind.json for kind in kinds.values()) else decode
 
 

@@ -20,7 +20,7 @@ from ..._util.models import UNSET_KEY, model_builder, stored_entries
 from ..._util.numpy_numbers import encode_numpy
 from ..._util.stored_objects import Objects, StoredObjects
 from ..._util.wrapped_values import wrapper_name
-from ..types.converted_types import ConvertedType, scalar_loader
+from ..types.converted_types import ConvertedType, LoadedType, scalar_loader
 from ..types.model_fields import model_fields
 from ..types.records import class_of
 from ..types.resolving import resolved
@@ -140,7 +140,7 @@ class _Planner:
         info = bare(info)
         if isinstance(info, seen.UnionType):
             return self._union(info)
-        if isinstance(info, ConvertedType):
+        if isinstance(info, ConvertedType | LoadedType):
             return _Plan(rebuilt(info, annotation_of), info.load)
         if isinstance(info, ModelType):
             if id(info) not in self._models:

@@ -101,6 +101,12 @@ class DefaultAsJson(JsonFromAny):
         return stored
 
 
+class LoadedType(seen.CustomType):
+    """A field that is decoded without a type, and then converted (`foreign_defaults.py`). Only its decoder sees it."""
+
+    load: Load
+
+
 ConvertedType = WrappedType | MemberLiteral | DefaultAsJson
 
 #: The types whose encoding is valid JSON, but is not decoded as such.

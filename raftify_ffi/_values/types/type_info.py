@@ -16,6 +16,7 @@ from .converted_types import (
     ANY_IS_JSON,
     ConvertedType,
     JsonFromAny,
+    LoadedType,
     MemberLiteral,
     WrappedType,
     converted_type,
@@ -87,7 +88,7 @@ def needs_stand_ins(info: seen.Type) -> bool:
     """Whether the type has records or scalars that msgspec cannot decode and validate as their own classes."""
     has_any = False
     for one in all_types(info):
-        if isinstance(one, (ModelType, ConvertedType)) or any(
+        if isinstance(one, (ModelType, LoadedType, ConvertedType)) or any(
             type(field) is MirroredField for field in getattr(one, "fields", ())
         ):
             return True
