@@ -4,6 +4,7 @@ codec, and builds the type text that nodes compare in a state's head.
 
 import collections
 import dataclasses
+import enum
 import json
 import typing
 from collections.abc import Iterable
@@ -194,9 +195,7 @@ class _TypeWalk:
             self.classes.append((text, kind.cls))
             return text
         if isinstance(kind, WrappedType):
-            if kind.name == FLAG_NAME:
-                self.enums[path] = {name: json.dumps(one.value) for name, one in kind.cls.__members__.items()}
-            return kind.name
+            return self._flag(kind.cls, path) if kind.name == FLAG_NAME else kind.name
         if isinstance(kind, MemberLiteral):
             names = {name: json.dumps(value) for name, value in kind.names.items() if value not in hidden}
             self.enums[path] = self.enums.get(path, {}) | names
@@ -236,6 +235,11 @@ class _TypeWalk:
             f"{name} is not supported, because it cannot be serialized and restored unchanged. {advice}. "
             f"Supported types: {SUPPORTED_TYPES}"
         )
+
+    def _flag(self, cls: type[enum.Flag], path: str) -> str:
+        """Its bits are part of the text, because a node that lacks one may reject a value."""
+        self.enums[path] = {name: json.dumps(one.value) for name, one in cls.__members__.items()}
+        return f"{FLAG_NAME}[{_values({one.value for one in cls.__members__.values()})}]"
 
     def _hashable(self, kind: seen.Type, path: str) -> str:
         had_json, self.json = self.json, False

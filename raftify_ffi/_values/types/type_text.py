@@ -91,8 +91,8 @@ class _Builder:
             return _LITERAL_BY_NAME[named.text]
         if named.items is None and named.name in SCALARS:
             return SCALARS[named.name]
-        if named.text in WRAPPED_TYPES:
-            return WRAPPED_TYPES[named.text]
+        if named.name in WRAPPED_TYPES:
+            return WRAPPED_TYPES[named.name]
         if named.items is None or named.name not in _COLLECTION_BY_NAME:
             raise ValueError(f"{self._text!r} contains a type that this release does not support: {named.name!r}")
         if not named.items and named.name != "tuple":

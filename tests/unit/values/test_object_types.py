@@ -15,6 +15,7 @@ from raftify_ffi._classes.definition.replicated import layout_of, signature_of
 from raftify_ffi._datastore.admin.schema_check import ValueCheck
 from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._values.json.json_text import json_line, parse_json
+from raftify_ffi._values.types.annotations import analyze_type
 from raftify_ffi.cli._calls import _read, values_of
 from support.replicated.datastores import Pair
 from support.replicated.digest_passes import differences
@@ -150,6 +151,10 @@ def test_a_value_that_would_come_back_changed_is_rejected(annotation, value, rea
 def test_a_type_whose_values_could_be_confused_is_rejected(annotation, reason):
     with pytest.raises(TypeError, match=f"Holder.*{reason}"):
         holder_of(annotation)
+
+
+def test_a_new_member_of_a_flag_changes_the_type_of_a_deterministic_class():
+    assert analyze_type(Mode).text == "Flag[1 | 2]"
 
 
 def test_a_class_without_such_types_rejects_their_values_as_before():
