@@ -65,6 +65,7 @@ nav:
       - Limits and rare cases:
           - reference/limits.md
           - reference/limits/classes.md
+          - reference/limits/models.md
           - reference/limits/datastores.md
           - reference/limits/datastore-releases.md
           - reference/limits/embedding.md

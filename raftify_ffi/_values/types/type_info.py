@@ -181,7 +181,7 @@ class _Inspection:
         return info
 
     def _with_placeholders(self, annotation: Any, tags: dict[type, Tag] | None = None) -> Any:
-        """A placeholder is valid in the same unions as its class. `tags` are those of the union around the annotation."""
+        """A placeholder is valid in the same unions as its class. `tags` belong to the enclosing union."""
         origin = typing.get_origin(annotation)
         if is_model(annotation):
             return self._model_placeholder(annotation, (tags or {}).get(annotation))
