@@ -7,6 +7,7 @@ A model is stored as a map of its fields, sorted by name. If some of them are no
 import enum
 import functools
 import sys
+import typing
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -134,10 +135,18 @@ def _member_defaults(cls: Any) -> dict[str, enum.Enum]:
     """`use_enum_values` replaces a member by its value only in validation, which skips defaults."""
     if cls.model_config.get("validate_default"):
         return {}
-    fields = cls.model_fields.items()
-    return {
-        name: one.default for name, one in fields if isinstance(one.default, enum.Enum) and not one.validate_default
-    }
+
+    members = {}
+    for name, field in cls.model_fields.items():
+        is_member = isinstance(field.default, enum.Enum) and _names_enum(field.annotation, type(field.default))
+        if is_member and not field.validate_default:
+            members[name] = field.default
+    return members
+
+
+def _names_enum(annotation: Any, cls: type) -> bool:
+    is_named = annotation is cls or type(annotation) is cls
+    return is_named or any(_names_enum(one, cls) for one in typing.get_args(annotation))
 
 
 def _with_member_defaults(

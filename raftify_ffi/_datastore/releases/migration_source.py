@@ -326,7 +326,8 @@ class _Writer:
             return f"{_COLLECTIONS[new.kind]}({item} for item in {value})"
         if old.kind == new.kind == "dict":
             key, item = map(self._converted, ("name", "item"), old.items, _items_of(own))
-            return f"{{{key}: {item} for name, item in {value}.items()}}"
+            entries = f"{{{key}: {item} for name, item in {value}.items()}}"
+            return f"frozendict({entries})" if isinstance(own, FrozenDictType) else entries
         return PLACEHOLDER
 
     def _converted_record(self, value: str, old: Member, own: Any) -> str:
@@ -366,6 +367,8 @@ def _is_dataclass(record: Member) -> bool:
 
 
 def _declaration(name: str, annotation: str, default: str) -> str:
+    if default == "dict()" and annotation.startswith("frozendict"):
+        default = "frozendict()"
     return f"{name}: {annotation} = {default}" if default else f"{name}: {annotation}"
 
 

@@ -11,7 +11,7 @@ from msgspec import msgpack
 from ..._util.models import UNSET_KEY, generic_origin, unset_names
 from ..types.annotations import Kind, analyze_type
 from ..types.json_type import JsonType, json_type
-from ..types.type_info import FrozenDictType, ModelType, annotation_of, bare, constraints, type_info
+from ..types.type_info import ModelType, annotation_of, bare, constraints, type_info
 from .compare import has_extra_attributes, is_model_class
 from .exact_models import ExactModels
 from .model_marks import DEFAULTS_KEY, MARK_TYPES
@@ -19,7 +19,6 @@ from .value_codec import Codec
 
 _PYTHON_TYPES: Final[dict[type[seen.Type], Any]] = {
     seen.DictType: dict,
-    FrozenDictType: frozendict,
     seen.TypedDictType: dict,
     seen.ListType: list,
     seen.SetType: set,

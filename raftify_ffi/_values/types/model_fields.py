@@ -211,6 +211,8 @@ def _as_values(annotation: Any) -> Any:
     """With `use_enum_values`, a field holds the values of its enum."""
     if isinstance(annotation, type) and issubclass(annotation, enum.Enum) and not issubclass(annotation, enum.Flag):
         return Literal[tuple(member.value for member in annotation)]
+    if typing.get_origin(annotation) is Literal:
+        return Literal[tuple(one.value if isinstance(one, enum.Enum) else one for one in annotation.__args__)]
     return annotation
 
 

@@ -324,6 +324,19 @@ def recursion_error(cls: type[Any]) -> TypeError:
     )
 
 
+def reject_crashing_unions(annotation: Any) -> None:
+    """For a type that msgspec gets without `type_info`. Unlike that, it accepts recursive records."""
+    pending, records = [resolved(annotation)], []
+    while pending:
+        one = pending.pop()
+        if typing.get_origin(one) in UNIONS:
+            _reject_crashing_union(one)
+        if is_record(one) and one not in records:
+            records.append(one)
+            pending += record_hints(one).types.values()
+        pending += typing.get_args(one)
+
+
 def _reject_crashing_union(union: Any) -> None:
     """msgspec (up to 0.23 at least) corrupts memory while it builds a decoder for such a union, as `type_info` does."""
     members = union_members(union)

@@ -16,6 +16,7 @@ import msgspec.inspect
 
 from ..._errors import InvalidArgument, Refused
 from ..._values.codec.compare import field_names, identical, loss
+from ..._values.types.type_info import reject_crashing_unions
 from .errors import WrongType
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written
@@ -59,6 +60,7 @@ class ValueCodec[V = Any]:
 
 class _TypedCodec[V = Any](ValueCodec[V]):
     def __init__(self, annotation: Any) -> None:
+        reject_crashing_unions(annotation)
         msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
         self._annotation = annotation
         self._name = _name_of(annotation)

@@ -101,6 +101,7 @@ class Scores(BaseModel, extra="allow"):
 class Alert(BaseModel, use_enum_values=True):
     level: Level = Level.LOW
     kinds: list[Kind] = []
+    limit: Literal[Level.HIGH] = Level.HIGH
 
     def model_post_init(self, context: Any) -> None:
         self.kinds.sort()
@@ -172,7 +173,7 @@ CASES = [
     (list[Event], [Event(when=MEETING, area="x")]),
     (Scores, Scores(ann="1.50")),
     (Alert, Alert()),
-    (Alert, Alert(level=Level.LOW, kinds=[Kind.DOG, Kind.CAT])),
+    (Alert, Alert(level=Level.LOW, limit=Level.HIGH, kinds=[Kind.DOG, Kind.CAT])),
     (Labels, Labels({"home": HOME})),
     (Upload, Upload(Path("a"), MEETING, frozenset({AnyUrl("s3://a/b"), AnyUrl("s3://a/c")}))),
     (Grant, Grant(Access.WRITE, SecretStr(PASSWORD))),

@@ -8,9 +8,10 @@ import msgspec
 import pytest
 from pydantic import BaseModel, JsonValue
 
-from raftify_ffi import Datastore, Replicated, Since, Table, Unique, command
+from raftify_ffi import Datastore, InvalidArgument, Replicated, Since, Table, Unique, command
 from raftify_ffi._classes.definition.replicated import layout_of
 from raftify_ffi._values.types.annotations import analyze_type
+from raftify_ffi.kit._common.typed import value_codec
 from support.replicated.replica import Replica, holder_of
 
 UserId = NewType("UserId", int)
@@ -113,6 +114,8 @@ class Delivery:
 def test_a_union_that_would_crash_msgspec_is_rejected_behind_an_alias(annotation):
     with pytest.raises(TypeError, match="both a fixed-length tuple and a type with limits"):
         holder_of(annotation)
+    with pytest.raises(InvalidArgument, match="is not supported as a value type"):
+        value_codec("a dict of the kit", annotation)
 
 
 @dataclass

@@ -157,6 +157,14 @@ def test_a_new_member_of_a_flag_changes_the_type_of_a_deterministic_class():
     assert analyze_type(Mode).text == "Flag[1 | 2]"
 
 
+def test_a_member_as_the_default_of_a_string_is_converted_as_before():
+    model = create_model("Model", __config__={"use_enum_values": True}, kind=(str, Kind.CAT))
+    store = datastore_of(model)
+    pair = Pair(store)
+    pair.call(store.put, model())
+    assert type(pair.state.rows[0].kind) is str
+
+
 def test_a_class_without_such_types_rejects_their_values_as_before():
     class Desk(Replicated):
         @command
