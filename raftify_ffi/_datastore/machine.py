@@ -37,7 +37,9 @@ from .._migrations.next_state import stays_active
 from .._migrations.slices import Slices
 from .._model.prepare import PrepareBatch, Proposal, Verdict
 from .._model.store_interface import Prepare
-from .commands.batch import BatchRun, Rejection, has_alarm_handler
+from .commands.alarm_run import has_alarm_handler
+from .commands.batch import BatchRun
+from .commands.rejection import Rejection
 from .indexes.building import build_indexes, duplicates_notice
 from .queries.isolation import QueryIsolation
 from .queries.watches import Watches

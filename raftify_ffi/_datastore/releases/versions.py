@@ -10,7 +10,7 @@ from ..._classes.definition.interface import Interface
 from ..._classes.snapshot.framing import DATASTORE_KEY
 from ..._errors import FormatTooNew, WrongDirectory
 from ..._machine.class_facts import ClassFacts, TimedParts
-from ..commands.batch import has_alarm_handler
+from ..commands.alarm_run import has_alarm_handler
 from ..state.binding import ALARMS
 from ..state.schema import Schema, own_schema, schema_of
 from .advice import unconverted_text, version_without_migration_text
