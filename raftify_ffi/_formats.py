@@ -65,6 +65,13 @@ MIXED_SLOTS_FORMAT: Final = 8
 PRICED_MODELS_FORMAT: Final = 9
 #: The rows of a table keep named time zones.
 ZONED_ROW_FORMAT: Final = 9
+#: They also keep the `fold` of any other time, the name of a fixed offset, and an offset with seconds.
+EXACT_TIME_FORMAT: Final = 10
+#: A call may have times as rows do, and ask for them in its result (`_classes/definition/zoned_calls.py`).
+ZONED_CALL_FORMAT: Final = 10
+#: A conversion to the declared type rejects a member of another enum, a named tuple with other fields, and a value that
+#: `Json` would change. It treats a `frozendict` as a dict.
+STRICT_CONVERSION_FORMAT: Final = 10
 #: A model in the state may hold a default outside its field's type, or lack its type arguments (`_values/codec/exact_models.py`).
 EXACT_MODEL_FORMAT: Final = 9
 #: A model's pattern for which `re` may need exponential time is matched in linear time, or else not checked

@@ -29,6 +29,7 @@ from .batcher import AbandonedBatches
 from .call_marks import LATEST
 from .calls import Path
 from .routes import Route, Routes
+from .zone_support import ZoneSupport
 
 #: How often to ask a node whether it has joined its cluster, in seconds.
 _JOIN_POLL_S: Final = 0.1
@@ -47,12 +48,15 @@ class Caller(ABC):
     leader_timeout: float | None = None
     #: The addresses that a client was created with.
     addrs: tuple[str, ...] = ()
+    #: For how many seconds the cluster is assumed to stay in an older library format.
+    _format_recheck_s = 0.0
 
     def __init__(self, routes: Routes, credentials: Credentials) -> None:
         self._routes = routes
         #: The credentials for further connections to the cluster.
         self.credentials = credentials
         self.abandoned = AbandonedBatches()
+        self._zones = ZoneSupport(self._format_recheck_s)
 
     def local_addr(self, addr: str) -> str | None:
         """If `addr` is this caller's own node, and it listens elsewhere, returns where this process reaches it."""
@@ -216,6 +220,9 @@ class Caller(ABC):
             except InvalidArgument as error:
                 route = self._route_after_invalid_arguments(route, error, learned)
                 continue
+            if self._zones.concerns(data):
+                data = await self._zones.adapt(data, self._library_format, self._left(timeout, begun))
+                left = self._left(timeout, begun)
             if quota_error is not None:
                 data = headroom_prefix(headroom) + data
 
@@ -249,6 +256,10 @@ class Caller(ABC):
         path: Path | None,
     ) -> T:
         """Calls a query."""
+
+    async def _library_format(self, limit: float | None) -> int:
+        """Returns the library format of the cluster's class, or 0 if it has none."""
+        return 0
 
     @abstractmethod
     async def _first_route(

@@ -4,24 +4,27 @@ It guesses the cluster's class and version from its own code, and corrects the g
 """
 
 import asyncio
+import time
 from abc import abstractmethod
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Any, Final
 
-from msgspec import msgpack
+from msgspec import DecodeError, msgpack
 
 from .._calls.caller import Caller
 from .._calls.calls import Path, check_method, check_migrated_arguments, owner_of, with_active_version
 from .._calls.query_calls import late_query, question_of
-from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route
+from .._calls.routes import Route, Routes, call_prefix, guessed_route, root_route, suffix_of
 from .._classes.definition.description import Description, describe_method
 from .._classes.definition.interface import LIBRARY, Interface
 from .._classes.definition.methods import Command, Method, Query
 from .._classes.definition.replicated import interface_of, signature_of, versions_of
-from .._errors import InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
+from .._errors import ApplyError, InvalidArgument, RaftError, RaftTimeout, Refused, plain_copy
+from .._ffi.event_queue import Answer
 from .._ffi.timeouts import Timeout
 from .._model.credentials import Credentials
-from .._model.watch import Plain, Question, answer_to
+from .._model.watch import Plain, Question, Watch, answer_to
 from .repeat import Repeat, Repeater, Schedule
 
 #: The delay before a retry while the cluster is being bootstrapped.
@@ -32,6 +35,8 @@ _WRONG_CLASS_CODES: Final = ("raftify.wrong_call", "raftify.version")
 
 class RemoteCaller(Caller):
     """A `Caller` outside the cluster. Subclasses provide the transport."""
+
+    _format_recheck_s = 1.0
 
     def __init__(self, credentials: Credentials | None = None) -> None:
         super().__init__(Routes(), credentials or Credentials())
@@ -59,10 +64,34 @@ class RemoteCaller(Caller):
     ) -> T:
         question: Question[T] = question_of(method, arguments, named, self.versions, path)
         try:
-            answer = await answer_to(self.ask, question, None, self.limit(timeout))
+            answer = await answer_to(self._ask_in_format, question, None, self.limit(timeout))
         except RaftTimeout as error:
             raise late_query(error, method) from None
         return question.read(answer.data)
+
+    def watch[T](self, question: Question[T]) -> Watch[T]:
+        return Watch(self._ask_in_format, question, self.default_timeout)
+
+    def _ask_in_format(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+        if self._zones.concerns(query):
+            return self._ask_adapted(query, known, timeout)
+        return self.ask(query, known, timeout)
+
+    async def _ask_adapted(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+        begun = time.monotonic()
+        query = await self._zones.adapt(query, self._library_format, self.limit(timeout))
+        return await self.ask(query, known, self._left(timeout, begun))
+
+    async def _library_format(self, limit: float | None) -> int:
+        try:
+            return (await self._description(None, limit)).format
+        except (ApplyError, DecodeError) as error:
+            if isinstance(error, ApplyError) and error.retryable:
+                raise
+            return 0  # the call itself explains that this is the wrong cluster
+
+    async def _description(self, path: Path | None, limit: float | None) -> Description:
+        return msgpack.decode(await self.answer(_InterfaceQuery(path), limit), type=Description)
 
     async def _first_route(
         self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
@@ -120,12 +149,10 @@ class RemoteCaller(Caller):
         know a base class.
         """
         method, path = refused.method, refused.path
-        question = Plain(call_prefix(LIBRARY, 1, "interface", path) + msgpack.encode({}) + refused.suffix)
         try:
-            answer = await self.answer(question, limit)
+            theirs = await self._description(path, limit)
         except RaftError:
             return None
-        theirs = msgpack.decode(answer, type=Description)
         if owner_of(method).__raftify__.name not in theirs.bases:
             return None
         if theirs.converts_calls:  # its leader compares the call with its own release
@@ -140,6 +167,14 @@ class RemoteCaller(Caller):
                 f"method of {theirs.cls} instead"
             ) from None
         return self._keep(guessed_route(method, signature_of(method), theirs.cls, theirs.version, path))
+
+
+class _InterfaceQuery(Plain):
+    def __init__(self, path: Path | None) -> None:
+        super().__init__(call_prefix(LIBRARY, 1, "interface", path) + msgpack.encode({}) + suffix_of(path))
+
+    def asks_again(self, error: Refused) -> bool:
+        return error.code == "raftify.no_state"
 
 
 def _wrong_call(text: str) -> Refused:

@@ -27,7 +27,7 @@ from .._classes.versions.history import Versions
 from .._context.index_gaps import IndexGap
 from .._context.moment import RESERVED_ATTRIBUTE
 from .._errors import OTHER_RELEASE, ApplyError, FormatTooNew, Refused, WrongDirectory
-from .._formats import DATASTORE_FORMAT
+from .._formats import DATASTORE_FORMAT, NEWEST_FORMAT
 from .._machine.admin_source import Source
 from .._machine.base import Machine
 from .._machine.bootstrap import Bootstrap
@@ -359,7 +359,7 @@ class DatastoreMachine(Machine, Prepare):
         try:
             if contents is None or new.version != old.version:
                 contents = await migrated_contents(
-                    self.state, new.layout, self.versions.row_defaults, old.layout, contents
+                    self.state, new.layout, self.versions.row_defaults, old.layout, contents, new.format
                 )
             await self._build_indexes(new, contents)
             self._bind(new, self.state, contents)
@@ -374,7 +374,7 @@ class DatastoreMachine(Machine, Prepare):
         interface = self.interface
         check_fields(state, interface)
         contents = Contents(encode_schema(as_recorded(own_schema(interface.cls).schema)), state.raft)
-        for _ in fill_contents(contents, state, interface.layout, {}):
+        for _ in fill_contents(contents, state, interface.layout, {}, NEWEST_FORMAT):
             pass
 
         facts = _head_facts(interface, Versions.first(in_format(self.declared, 1)), 0, 0)

@@ -268,6 +268,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:
         """Returns the function that applies the entries at these positions."""
 
+    def active_format(self) -> int:
+        """The state enters a new format only with its next command, and the node's status may lag behind the state."""
+        return max(self.interface.format, self.node_host.active_format())
+
     def raise_format(self, format: int) -> None:
         if format > self.moment._format and self.has_begun:
             self.enter(self.declared[self.interface.version].in_format(format), self.state)

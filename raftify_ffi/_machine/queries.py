@@ -124,6 +124,7 @@ def _description(machine: MachineView, path: bytes) -> Description:
         return description_of_part(interface, resolve(interface, path).part) if path else description_of(interface)
 
     description = describe(machine.interface)
+    description.format = machine.active_format()
     description.obstacle = machine.activation.obstacle_to_next_version()
     description.zone_format = machine.activation.zone_format_of_next_version()
     description.replaces_times = machine.activation.next_version_replaces_times()

@@ -17,7 +17,7 @@ from .._classes.snapshot.parts import owners
 from .._classes.snapshot.read_back import ReadBack
 from .._classes.versions.class_checks import problems_of_upgrade
 from .._classes.versions.history import Versions
-from .._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
+from .._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of, in_format
 from .._formats import (
     ASSIGNED_TABLE_FORMAT,
     CARRY_OVER_FORMAT,
@@ -163,7 +163,7 @@ class NextState:
         read_back = ReadBack(new, "strict" if strict else "lenient", {}, keeps_zones=keeps_zones)
         try:
             await self._slices.run(check_fields(read_back, fields, state))
-            new.cls.__raftify_rules__.check_migrated(state)
+            in_format(new.format, new.cls.__raftify_rules__.check_migrated, state)
         except TypeError as error:
             raise stays_active(old, error) from None
 

@@ -22,12 +22,18 @@ read_call: Final = msgpack.Decoder(EncodedCall).decode
 
 #: In the arguments of a datastore's call, the key of the caller's note about its release. No parameter has this name.
 NOTE_KEY: Final = "$caller"
+#: The first entry in the arguments of a call that has time zones, or asks for them in its result.
+ZONES_ENTRY: Final = msgpack.encode("$zones") + msgpack.encode(True)
 
 #: Precedes a command that may use the headroom above a quota, followed by one byte: the percentage that it may use.
 _HEADROOM_PREFIX: Final = b"\xc1headroom"
 #: A call of the library's query `expecting`, up to its arguments.
 _EXPECTING_PREFIX: Final = b"\x94" + b"".join(map(msgpack.encode, ("raftify", 1, "expecting")))
 _read_expecting: Final = msgpack.Decoder(tuple[list[str], msgspec.Raw]).decode
+
+
+def map_header(size: int) -> bytes:
+    return bytes([0x80 + size]) if size < 16 else b"\xde" + size.to_bytes(2, "big")
 
 
 def headroom_prefix(percent: int) -> bytes:

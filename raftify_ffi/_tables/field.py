@@ -14,7 +14,7 @@ from .._formats import INACTIVE_ROW_FIELD_FORMAT
 from .._values.codec.coders import encoder
 from .._values.codec.row_codec import RowEncoder, row_decoder
 from .._values.codec.validation import contents
-from .._values.codec.zones import decode_with_zones, has_named_zones
+from .._values.codec.zones import NAMED_ZONES, decode_with_zones
 from .._values.constraints.check import ConstraintCheck
 from .._values.stepwise import Steps
 from .._values.types.added_values import find_value, types_within
@@ -138,7 +138,7 @@ class TableType:
     def without_zones(self, piece: dict[bytes, bytes]) -> dict[bytes, bytes]:
         """Returns encoded rows for an initial state, which members on every release must be able to read."""
         rows = {key: self.decode(data) for key, data in piece.items()}
-        return piece | {key: self.encode(row) for key, row in rows.items() if has_named_zones(contents(row))}
+        return piece | {key: self.encode(row) for key, row in rows.items() if NAMED_ZONES.is_needed(contents(row))}
 
     def reads_values_of(self, other: TableType) -> bool:
         """Returns whether a table of the other type can be copied without converting its entries."""

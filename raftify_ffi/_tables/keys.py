@@ -9,6 +9,9 @@ from uuid import UUID
 
 from msgspec import inspect as seen
 
+from .._context.moment import running_format
+from .._formats import STRICT_CONVERSION_FORMAT
+from .._values.codec.compare import changed_meaning
 from .._values.types.added_values import marked_values
 from .._values.types.type_info import bare, constraints
 from .._values.types.type_text import type_of
@@ -265,6 +268,14 @@ def _choice_codec(info: seen.Type, on_unknown: OnUnknown) -> KeyCodec:
         data = _encode_choice(choice)
         choices[data], added_in[data] = choice, since
 
+    def encode(key: Any) -> bytes:
+        data = _encode_choice(key)
+        declared = choices.get(data)
+        is_converted = declared is not key and running_format() >= STRICT_CONVERSION_FORMAT
+        if is_converted and (changed := changed_meaning(key, declared)):
+            raise TypeError(changed)
+        return data
+
     def decode(data: bytes) -> Any:
         return choices[data] if data in choices else on_unknown(_decode_choice(data))
 
@@ -274,7 +285,7 @@ def _choice_codec(info: seen.Type, on_unknown: OnUnknown) -> KeyCodec:
         if data not in choices or (version is not None and added_in[data] > version):
             raise TypeError(f"{_decode_choice(data)!r:.100} is not a value of its type in this version of the class")
 
-    return KeyCodec(_encode_choice, decode, _reject_prefix, _encode_choice, "choice", check)
+    return KeyCodec(encode, decode, _reject_prefix, encode, "choice", check)
 
 
 def _tuple_codec(items: list[KeyCodec]) -> KeyCodec:

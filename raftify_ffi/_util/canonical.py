@@ -35,15 +35,15 @@ def _extension_of(value: object) -> msgspec.msgpack.Ext:
 
 #: Encodes the result of `ordered`.
 encode: Final = safe_encode(msgspec.msgpack.Encoder(enc_hook=_extension_of))
-_ReplaceTime = Callable[[datetime | time], Replacement | None]
-_ModelEntries = Callable[[Any], dict[str, Any]]
+ReplaceTime = Callable[[datetime | time], Replacement | str | None]
+_ModelEntries = Callable[[Any], Any]
 
 
 def ordered(
     value: Any,
     digits: bool = False,
     offsets: bool = False,
-    times: _ReplaceTime | None = None,
+    times: ReplaceTime | None = None,
     models: bool | _ModelEntries = False,
 ) -> Any:
     """Returns the value with each set replaced by a list, sorted by the encoded bytes of its items.

@@ -25,6 +25,8 @@ SMALL_SIZE: Final = 64 << 10
 #: Asking the system for its limits takes as long as encoding this many bytes.
 _UNCHECKED_BYTES: Final = 4 << 20
 _ADVICE: Final = "use several smaller values, or give the process more memory"
+#: The error for a value whose size is 0.
+TOO_DEEP: Final = "it contains itself, or is nested more than 100 levels deep; flatten it"
 
 TEXT_TYPES: Final = frozenset((str, bytes, bytearray))
 _SMALL_TYPES: Final = frozenset((type(None), bool, int, float))

@@ -89,9 +89,14 @@ def undeclared_attributes(model: Any) -> dict[str, Any]:
     return {**(extra or {}), **(model.__pydantic_private__ or {})}
 
 
+def is_pydantic_zone(zone: Any) -> bool:
+    """Returns whether this is a fixed offset that pydantic has parsed."""
+    return type(zone) is getattr(sys.modules.get("pydantic_core"), "TzInfo", None)
+
+
 def is_pydantic_utc(zone: Any) -> bool:
     """Returns whether this is the time zone that pydantic gives a time that it has parsed in UTC."""
-    return type(zone) is getattr(sys.modules.get("pydantic_core"), "TzInfo", None) and not zone.utcoffset(None)
+    return is_pydantic_zone(zone) and not zone.utcoffset(None)
 
 
 def new_model(cls: Any, fields: dict[str, Any], fields_set: set[str]) -> Any:

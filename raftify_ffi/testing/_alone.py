@@ -5,8 +5,6 @@ import inspect
 from collections.abc import Iterable
 from typing import Any
 
-from msgspec import msgpack
-
 from .._apply.byte_store import inspect_store
 from .._apply.faults import is_node_fault
 from .._apply.offline import apply_command, restore_snapshot
@@ -19,6 +17,7 @@ from .._deterministic.inactive_fields import inactive_fields
 from .._errors import InvalidArgument
 from .._model.store import Applied, placed
 from .._new_machine import new_machine
+from .._values.codec.zones import decode_with_zones
 from ._states import State, snapshot_of, state_of_object
 
 
@@ -52,7 +51,7 @@ class Alone:
 
     def shown(self, answer: bytes) -> str:
         """Formats the result of a command."""
-        return repr(answer if self.machine is None or not answer else msgpack.decode(answer))
+        return repr(answer if self.machine is None or not answer else decode_with_zones(answer))
 
     def warnings(self) -> list[str]:
         """Returns what a node would have logged about mistakes in the class."""

@@ -9,20 +9,29 @@ import msgspec
 from msgspec import inspect as seen
 from msgspec import msgpack
 
-from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
-from ..._formats import MIXED_SLOTS_FORMAT
-from ..._util.canonical import ordered
-from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, check_room, size_of
+from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, replays_format_before
+from ..._formats import (
+    MIXED_SLOTS_FORMAT,
+    NEWEST_FORMAT,
+    STRICT_CONVERSION_FORMAT,
+    ZONED_CALL_FORMAT,
+)
+from ..._util.canonical import encode, ordered
+from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, TOO_DEEP, check_room, size_of
 from ..._util.stored_objects import combined
-from ..._values.codec.coders import decoder, encoder, safe_encoder
+from ..._values.codec.coders import converter, decoder, encoder, safe_encoder
 from ..._values.codec.compare import identical, loss
 from ..._values.codec.complete import CompletenessCheck
 from ..._values.codec.foreign_defaults import with_foreign_defaults
+from ..._values.codec.json_values import JsonValues
 from ..._values.codec.lossless import LosslessEncoder
-from ..._values.codec.validation import check_shape, compare_shapes, keeps_shape
+from ..._values.codec.rebuilding import without_frozendicts, without_numpy_numbers
+from ..._values.codec.validation import check_shape, compare_shapes, contents, keeps_shape
 from ..._values.codec.value_codec import has_offsets, is_exact
+from ..._values.codec.zones import EXACT_TIMES, encode_with_offsets
 from ..._values.types.annotations import Kind, analyze_type
 from ..._values.types.json_type import check_argument_depth
+from .zoned_calls import decode_zoned_arguments, marked
 
 #: The most keys, members or jobs in one call to the kit. All other commands wait while it runs, and a larger one would
 #: take long enough for the leader to count as hung.
@@ -45,7 +54,9 @@ class Arguments(Protocol):
 
     def peek(self, data: msgspec.Raw) -> tuple[Any, ...]: ...
 
-    def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]: ...
+    def read(
+        self, data: bytes | memoryview | msgspec.Raw, state: object, may_have_zones: bool = False
+    ) -> tuple[Any, ...]: ...
 
 
 class ArgumentCodec:
@@ -61,6 +72,7 @@ class ArgumentCodec:
 
         self._all_scalars = all(kind.scalar for kind in kinds.values())
         self._has_dates = any(kind.dates for kind in kinds.values())
+        self._has_times = any(kind.times for kind in kinds.values())
         self._has_models = combined(kind.models for kind in kinds.values())
         self._encode = safe_encoder(models=self._has_models, numpy=True)
         #: Also for decoded arguments, because the leader has made sure that the nodes can afford those.
@@ -74,6 +86,7 @@ class ArgumentCodec:
 
         declared = [(name, kind.annotation) for name, kind in kinds.items()]
         received = msgspec.defstruct("Arguments", declared, forbid_unknown_fields=True)
+        self._received = _info_of(received, kinds)
         self._decode = _decoder_of(received, kinds, is_call=True)
         #: A caller may pass a dict, or another version's class, for a model.
         self._decode_own = _decoder_of(received, kinds, is_call=False) if self._has_models else self._decode
@@ -113,7 +126,18 @@ class ArgumentCodec:
 
     def _convert(self, call: Any) -> bytes:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
-        check_room(size_of(call))
+        size = size_of(call)
+        check_room(size)
+        if not replays_format_before(STRICT_CONVERSION_FORMAT):
+            if not size:
+                raise ValueError(f"an argument is invalid, because {TOO_DEEP}")
+            call = without_frozendicts(call)
+            for name, json in self._json.items():
+                json.check(getattr(call, name), name)
+
+        may_have_zones = self._has_times and not replays_format_before(ZONED_CALL_FORMAT)
+        if may_have_zones and EXACT_TIMES.is_needed(contents(call)):
+            return self._convert_with_zones(without_numpy_numbers(call))
 
         # `ordered` also writes the defaults that a dataclass does not hold itself. The nodes require them.
         data = (
@@ -127,10 +151,33 @@ class ArgumentCodec:
         if all(kind.scalar or identical(value, decoded) for kind, value, decoded in compared):
             return data
 
-        for name, (kind, value, decoded) in zip(self._kinds, compared):
-            if lost := loss(value, decoded):
-                raise TypeError(f"{name} contains {lost}{_HOOK_ADVICE if kind.hooks else ''}")
+        self._reject_loss(call, read)
         return self._encode(ordered(read, offsets=True, models=self._has_models)) if self.is_ambiguous else data
+
+    def _convert_with_zones(self, call: Any) -> bytes:
+        plain = decode_zoned_arguments(self._encode_with_zones(call))
+        if plain is None:
+            raise TypeError("a dict with records in its keys cannot be sent together with a time zone; use a list")
+        self._decode_own(encode_with_offsets(plain))
+        read = self._from_plain(plain)
+        self._reject_loss(call, read)
+        return marked(self._encode_with_zones(read))
+
+    def _reject_loss(self, call: Any, read: Any) -> None:
+        for (name, kind), value, decoded in zip(self._kinds.items(), _values_of(call), _values_of(read)):
+            if lost := loss(value, decoded, RUNNING.format or NEWEST_FORMAT):
+                raise TypeError(f"{name} contains {lost}{_HOOK_ADVICE if kind.hooks else ''}")
+
+    @cached_property
+    def _json(self) -> dict[str, JsonValues]:
+        return {name: JsonValues(kind.info) for name, kind in self._kinds.items() if kind.json}
+
+    @cached_property
+    def _from_plain(self) -> Callable[[Any], Any]:
+        return with_foreign_defaults(self._received, partial(converter, self._received.cls))
+
+    def _encode_with_zones(self, call: Any) -> bytes:
+        return encode(ordered(call, offsets=True, times=EXACT_TIMES.replace, models=self._has_models))
 
     def _encode_with_offsets(self, call: Any) -> bytes:
         return self._encode(
@@ -143,8 +190,13 @@ class ArgumentCodec:
         """Decodes the arguments without the checks of `read`, for an estimate."""
         return _values_of(self._decode(data))
 
-    def read(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
+    def read(
+        self, data: bytes | memoryview | msgspec.Raw, state: object, may_have_zones: bool = False
+    ) -> tuple[Any, ...]:
         """Decodes the arguments for a method of `state`, and checks them, because the caller is not trusted."""
+        if may_have_zones and self._has_times:
+            return self._read_with_zones(data, state)
+
         read = self._decode(data)
         if not self.is_ambiguous or (self._equal_bytes_suffice and bytes(data) == self._encode_small(read)):
             return _values_of(read)
@@ -159,6 +211,15 @@ class ArgumentCodec:
         else:
             check_shape(data, read, self._encode_with_offsets(read), _accepts_slots(state))
         return values
+
+    def _read_with_zones(self, data: bytes | memoryview | msgspec.Raw, state: object) -> tuple[Any, ...]:
+        try:
+            return self.read(data, state)
+        except msgspec.DecodeError:
+            if (plain := decode_zoned_arguments(data)) is None:
+                raise
+        self.read(encode_with_offsets(plain), state)
+        return _values_of(self._from_plain(plain))
 
     @cached_property
     def _keeps_shape(self) -> bool:

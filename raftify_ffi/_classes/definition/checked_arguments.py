@@ -19,6 +19,7 @@ from ..._values.constraints.declared import Scope
 from ..._values.types.annotations import Kind
 from ..._values.types.type_info import patterns_in_models, type_info, without_patterns
 from .arguments import ArgumentCodec, Arguments
+from .zoned_calls import plain_arguments
 lazy from .old_data.matched_arguments import MatchedArguments
 
 #: Takes the place of the state when the leader reads a call that it may log. The state may have an older format.
@@ -58,17 +59,17 @@ class CheckedArguments:
         if replays_format_before(CHECKED_CONSTRAINT_FORMAT):  # it calls an object without a node
             return self._older.write(arguments, named)
         data = self._codec.write(arguments, named)
-        self._check(self._codec.peek(msgspec.Raw(data)))
+        self._check(self._codec.peek(msgspec.Raw(plain_arguments(data))))
         return data
 
     def peek(self, data: Any) -> tuple[Any, ...]:
         return self._codec.peek(data)
 
-    def read(self, data: bytes | memoryview | msgspec.Raw, state: Any) -> tuple[Any, ...]:
+    def read(self, data: bytes | memoryview | msgspec.Raw, state: Any, may_have_zones: bool = False) -> tuple[Any, ...]:
         if not RUNNING.asks and (format := self._format_of(state)) < CHECKED_CONSTRAINT_FORMAT:
             return self._older.read(data, state, format)
 
-        values = self._codec.read(data, state)
+        values = self._codec.read(data, state, may_have_zones)
         if self._runs_on_leader or RUNNING.asks or state is BEFORE_LOG:
             self._check(values)
         return values

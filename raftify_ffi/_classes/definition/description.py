@@ -64,6 +64,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     bases: list[str] = []
     #: The methods that this node's code has in later versions, each with the first such version.
     later_methods: dict[str, int] = {}
+    #: The cluster's library format. 0 from a node that does not report it.
+    format: int = 0
     #: Why the next version must not be activated.
     obstacle: str = ""
     #: The library format without which that activation would lose time zones, if there is one.

@@ -11,14 +11,17 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
-from ..._context.moment import RUNNING
+from ..._context.moment import RUNNING, replays_format_before
 from ..._errors import OTHER_RELEASE, InvalidArgument, Refused
+from ..._formats import ZONED_CALL_FORMAT
 from ..._util import introspect
 from ..._util.blame import blame
 from ..._util.large_values import SMALL_SIZE, check_room
 from ..._values.codec.coders import decoder, encoder
 from ..._values.codec.result_encoder import ResultEncoder
 from ..._values.codec.value_codec import Codec
+from ..._values.codec.zoned_decoder import result_decoder
+from ..._values.codec.zones import without_zones
 from ..._values.constraints.declared import Scope
 from ..._values.types.added_values import AddedValue, find_value
 from ..._values.types.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
@@ -26,6 +29,7 @@ from ..._values.types.annotations import Kind, OlderKinds, analyze_type
 from .arguments import Arguments
 from .checked_arguments import BEFORE_LOG, CheckedArguments, arguments_for
 from .query_check import QueryCheck
+from .zoned_calls import marked, plain_arguments, unmarked
 
 _encode: Final = msgpack.Encoder().encode
 _NONE: Final = _encode(None)
@@ -73,6 +77,8 @@ class Signature:
     marks: frozenset[int]
     _arguments: Arguments
     _answer: Callable[..., bytes]
+    #: For a caller that asks for time zones. None if the result has no times.
+    _answer_with_zones: Callable[..., bytes] | None
     _may_return_none: bool
     _query_check: QueryCheck
     #: For a derived signature: the declared one, the class version if it is older, and the defaults added to each call.
@@ -128,13 +134,14 @@ class Signature:
             parameters=frozendict({one.name: one for one in parameters}),
             kinds=frozendict(kinds),
             result_kind=result,
-            result=result_codec.read_result,
+            result=result_decoder(result, result_codec),
             is_complete_result=result_codec.is_complete,
             additions=tuple(sorted(additions, key=lambda one: one.version)),
             added_values=tuple(sorted(values, key=lambda one: -one.version)),
             marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
             _arguments=arguments,
             _answer=ResultEncoder(result).encode,
+            _answer_with_zones=ResultEncoder(result, keeps_zones=True).encode if result.times else None,
             _may_return_none=type(None) in result.exact,
             _query_check=QueryCheck(where),
         )
@@ -174,13 +181,18 @@ class Signature:
         hidden = [one for one in self.additions if one.version > version]
         absent = {one.name for one in hidden if not one.default.path}
         kinds = {name: older.at(kind, version) for name, kind in declared.kinds.items() if name not in absent}
-        result, answer = older.at(declared.result_kind, version), declared._answer
+        result = older.at(declared.result_kind, version)
+        answer, with_zones = declared._answer, declared._answer_with_zones
+        if result.hidden:
+            answer = functools.partial(_older_answer, answer, result.hidden)
+            with_zones = with_zones and functools.partial(_older_answer, with_zones, result.hidden)
         return dataclasses.replace(
             declared,
             parameters=frozendict({name: declared.parameters[name] for name in kinds}),
             kinds=frozendict(kinds),
             result_kind=result,
-            _answer=functools.partial(_older_answer, answer, result.hidden) if result.hidden else answer,
+            _answer=answer,
+            _answer_with_zones=with_zones,
             _origin=declared,
             _version=version,
             _defaults=tuple(one.default for one in hidden),
@@ -211,7 +223,7 @@ class Signature:
             data = strip(data, later, only_defaults=True, only_unset=only_unset)
         except NotDefault as error:
             return error.addition
-        found = self._later_value(data, version)
+        found = self._later_value(plain_arguments(data), version)
         return data if found is None else found[0]
 
     def _later_value(self, data: Any, version: int) -> tuple[AddedValue, str] | None:
@@ -226,12 +238,16 @@ class Signature:
         if self._version is not None:
             return self._write_older(arguments, named, self._version)
         try:
-            return self._arguments.write(arguments, named)
+            data = self._arguments.write(arguments, named)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
             hint = ""
             if "timeout" in named and "timeout" not in self.kinds:
                 hint = f"; to set a timeout, write within({named['timeout']!r}).call(…)"
             raise InvalidArgument(f"{self._shown}: {error}{hint}") from None
+
+        if self._answer_with_zones is None or replays_format_before(ZONED_CALL_FORMAT):
+            return data
+        return marked(data)
 
     def _write_older(self, arguments: tuple[Any, ...], named: dict[str, Any], active: int) -> bytes:
         older = self._in_version(self.declared.write(arguments, named), active)
@@ -266,18 +282,18 @@ class Signature:
         """Runs the method on a node and returns its encoded result. `ended` is called after the method returns and
         before the result is encoded.
         """
-        try:
-            if self._version is not None and (found := self._later_value(data, self._version)):
-                raise ValueError(found[1])
-            if self._defaults:
-                data = fill(data, self._defaults, self._version)
-            arguments = self._arguments.read(data, state)
-        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise wrong_call(f"{self._shown}: {error}") from None
-        except MemoryError as error:
-            if RUNNING.asks:
-                raise
-            raise ArgumentsOutOfMemory(self) from error
+        answer = self._answer
+        if self._answer_with_zones is not None and (zoned := _zoned_arguments(data)) is not None:
+            answer, arguments = self._answer_with_zones, self._read_arguments(state, zoned, True)
+        else:
+            try:
+                arguments = self._read_arguments(state, data, False)
+            except Refused:
+                # Only the few calls with zones pay for the mark. The caller's release may also have a time in its result.
+                if (zoned := _zoned_arguments(data)) is None:
+                    raise
+                arguments = self._read_arguments(state, zoned, True)
+
         if named := self._arguments.keyword_only:
             split = len(arguments) - len(named)
             value = self.function(state, *arguments[:split], **dict(zip(named, arguments[split:])))
@@ -288,7 +304,7 @@ class Signature:
         if value is None and self._may_return_none:
             return _NONE
         try:
-            result = self._answer(value, state)
+            result = answer(value, state)
             if len(result) > SMALL_SIZE and RUNNING.asks:
                 value = None
                 check_room(_REPLY_COPIES * len(result))
@@ -307,9 +323,27 @@ class Signature:
             text = f"{subject} return value ({type(value).__name__}) does not match its return annotation: {error}"
             raise blame(self.where, TypeError(text)) from None
 
+    def _read_arguments(self, state: object, data: Any, may_have_zones: bool) -> tuple[Any, ...]:
+        try:
+            if self._version is not None and self.added_values:
+                plain = without_zones(data) if may_have_zones else data
+                if found := self._later_value(plain, self._version):
+                    raise ValueError(found[1])
+            if self._defaults:
+                data = fill(data, self._defaults, self._version)
+            return self._arguments.read(data, state, may_have_zones)
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise wrong_call(f"{self._shown}: {error}") from None
+        except MemoryError as error:
+            if RUNNING.asks:
+                raise
+            raise ArgumentsOutOfMemory(self) from error
+
     def test(self, condition: Callable[..., object], state: object, data: bytes | msgspec.Raw) -> bool:
         """Calls `condition` in place of the method, with the same arguments."""
-        probe = dataclasses.replace(self, function=condition, _answer=lambda value, _: b"true" if value else b"")
+        probe = dataclasses.replace(
+            self, function=condition, _answer=lambda value, _: b"true" if value else b"", _answer_with_zones=None
+        )
         return probe.run(state, data) == b"true"
 
     @property
@@ -327,6 +361,11 @@ class Signature:
         if self._query_check.calls_left > 0:
             return self._query_check.run(state, functools.partial(self.run, state, data, ended))
         return self.run(state, data, ended)
+
+
+def _zoned_arguments(data: bytes | memoryview | msgspec.Raw) -> bytes | None:
+    """In an older entry, the mark is an unknown argument."""
+    return None if replays_format_before(ZONED_CALL_FORMAT) else unmarked(data)
 
 
 def _older_answer(answer: Callable[..., bytes], hidden: Iterable[Addition], value: Any, state: Any) -> bytes:

@@ -17,7 +17,7 @@ from ..._tables.keys import key_codec_for_text
 from ..._util.canonical import encode, ordered
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._util.wrapped_values import URL_NAMES, normalized_url
-from ..._values.codec.zones import decode_with_zones, with_named_zone
+from ..._values.codec.zones import EXACT_TIMES, decode_with_zones
 from ..._values.types.additions import map_as_array
 from ..._values.types.json_type import Json
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member, type_text
@@ -264,7 +264,7 @@ def _map_header(length: int) -> bytes:
 
 
 def _stored(value: Any) -> bytes:
-    return encode(ordered(value, digits=True, offsets=True, times=with_named_zone))
+    return encode(ordered(value, digits=True, offsets=True, times=EXACT_TIMES.replace))
 
 
 def _scalar_converter(cls: Any) -> _Convert:

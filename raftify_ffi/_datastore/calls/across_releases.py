@@ -7,7 +7,7 @@ import dataclasses
 import enum
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
@@ -16,11 +16,10 @@ from msgspec import Raw, msgpack
 from ..._classes.definition.methods import Command, Method
 from ..._classes.definition.replicated import layout_of
 from ..._classes.definition.signature import Signature, other_release
+from ..._classes.definition.zoned_calls import marked, unmarked
 from ..._errors import OTHER_RELEASE, RaftError, Refused, ResultLost
-from ..._model.call_format import NOTE_KEY
-from ..._values.codec.compare import loss
+from ..._model.call_format import NOTE_KEY, map_header
 from ..._values.codec.row_codec import unconstrained_decoder
-from ..._values.codec.value_codec import Codec
 from ..._values.types.type_info import all_types, constraints
 from ..rows.encoders import DatastoreResultEncoder
 from .call_conversion import ArgumentConversion, Mismatch, ResultConversion
@@ -37,7 +36,13 @@ def across_releases(signature: Signature, method: Method[Any, Any, Any]) -> Sign
     """Returns a signature that accepts the calls and results of other releases."""
     result = _Result(signature, method)
     arguments = _Arguments(signature, result.shape)
-    return dataclasses.replace(signature, _arguments=arguments, result=result.read, _answer=result.write)
+    return dataclasses.replace(
+        signature,
+        _arguments=arguments,
+        result=result.read,
+        _answer=result.writer(keeps_zones=False),
+        _answer_with_zones=result.writer(keeps_zones=True) if signature.result_kind.times else None,
+    )
 
 
 class _Arguments:
@@ -48,31 +53,37 @@ class _Arguments:
         self._exact = signature._arguments
         self.keyword_only = self._exact.keyword_only
         self.is_ambiguous = True
+        self._has_times = any(kind.times for kind in signature.kinds.values())
 
         self._shape = shape_of_arguments(signature.parameters, signature.kinds)
         self._note = note_of(self._shape, result)
         self.note = _encode(self._note)
         self._sends_note = self._note != CallerNote()
         #: How the encoded arguments begin, without the note and with it.
-        self._header = _map_header(len(signature.parameters))
-        self._noted_header = _map_header(len(signature.parameters) + 1) + _encode(NOTE_KEY) + self.note
+        self._header = map_header(len(signature.parameters))
+        self._noted_header = map_header(len(signature.parameters) + 1) + _encode(NOTE_KEY) + self.note
         #: Whether the decoder would replace a value that it does not know.
         self._hides_unknown_values = any(_has_fallback(cls) for one in self._shape.within() for cls in one.enums)
 
     def write(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         data = self._exact.write(arguments, named)
-        return self._noted_header + data[len(self._header) :] if self._sends_note else data
+        if not self._sends_note:
+            return data
+        if self._has_times and (zoned := unmarked(data)) is not None:
+            return marked(self._noted_header + zoned[len(self._header) :])
+        return self._noted_header + data[len(self._header) :]
 
     def peek(self, data: Raw) -> tuple[Any, ...]:
         return self._exact.peek(Raw(self._without_own_note(data)))
 
-    def read(self, data: bytes | memoryview | Raw, state: object) -> tuple[Any, ...]:
+    def read(self, data: bytes | memoryview | Raw, state: object, may_have_zones: bool = False) -> tuple[Any, ...]:
         if not self._hides_unknown_values:
             try:
-                return self._exact.read(self._without_own_note(data) if self._sends_note else data, state)
+                own = self._without_own_note(data) if self._sends_note else data
+                return self._exact.read(own, state, may_have_zones)
             except _DECODING_ERRORS:
                 pass  # also for the note of another release
-        return self._exact.read(self._converted(data), state)
+        return self._exact.read(self._converted(data), state, True)  # the node's own defaults may have zones
 
     def _without_own_note(self, data: bytes | memoryview | Raw) -> bytes | memoryview:
         view, end = memoryview(data), len(self._noted_header)
@@ -90,12 +101,17 @@ class _Arguments:
             raise other_release(self._where, str(mismatch)) from None
 
 
-def _map_header(size: int) -> bytes:
-    return bytes([0x80 + size]) if size < 16 else b"\xde" + size.to_bytes(2, "big")
-
-
 def _has_fallback(cls: type[enum.Enum]) -> bool:
     return any("_missing_" in vars(base) for base in cls.__mro__ if base.__module__ != "enum")
+
+
+def _write_unconstrained(encoder: DatastoreResultEncoder, value: Any, state: object) -> bytes:
+    try:
+        return encoder.encode(value, state)
+    except msgspec.ValidationError:
+        with suppress(TypeError, *_DECODING_ERRORS):
+            return encoder.encode_unconstrained(value)
+        raise
 
 
 class _Result:
@@ -104,24 +120,16 @@ class _Result:
     def __init__(self, signature: Signature, method: Method[Any, Any, Any]) -> None:
         self._signature, self._method = signature, method
         self._read_exact = signature.result
-        self._write_exact = DatastoreResultEncoder(signature.result_kind).encode
         self.shape = shape_of(RESULT_PLACE, signature.result_kind.info)
 
         fields = [one for shape in self.shape.within() for record in shape.records for one in record.fields.values()]
         #: Whether the decoder would fill in a missing field, even from a factory.
         self._hides_missing_fields = any(one.make_default is not None for one in fields)
         self._has_constraints = any(map(constraints, all_types(signature.result_kind.info)))
-        self.write: Callable[..., bytes] = self._write_unconstrained if self._has_constraints else self._write_exact
 
-    def _write_unconstrained(self, value: Any, state: object) -> bytes:
-        try:
-            return self._write_exact(value, state)
-        except msgspec.ValidationError:
-            with suppress(TypeError, *_DECODING_ERRORS):
-                decoded = self._read_unconstrained(self._codec.encode(value))
-                if not loss(value, decoded):
-                    return self._codec.encode(decoded)
-            raise
+    def writer(self, *, keeps_zones: bool) -> Callable[..., bytes]:
+        encoder = DatastoreResultEncoder(self._signature.result_kind, keeps_zones=keeps_zones)
+        return partial(_write_unconstrained, encoder) if self._has_constraints else encoder.encode
 
     def read(self, data: bytes) -> Any:
         if not self._hides_missing_fields or self._signature.is_complete_result(data):
@@ -153,10 +161,6 @@ class _Result:
             return ResultLost(f"{where} was applied, but {reason}; do not repeat it, and read the data once {advice}")
         text = f"the result of {where} cannot be read, because {reason}; retry once {advice}"
         return Refused(text, code=OTHER_RELEASE).of_the_library()
-
-    @cached_property
-    def _codec(self) -> Codec:
-        return Codec(self._signature.result_kind)
 
     @cached_property
     def _read_unconstrained(self) -> Callable[[Any], Any]:

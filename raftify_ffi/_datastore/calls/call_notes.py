@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import msgpack
 
+from ..._values.codec.zones import without_zones
 from .call_shapes import Shape
 
 
@@ -43,7 +44,7 @@ def _is_equal(first: msgspec.Raw, second: msgspec.Raw) -> bool:
     if first == second:
         return True
     with suppress(TypeError, ValueError, RecursionError, msgspec.MsgspecError):
-        return bool(msgpack.decode(first) == msgpack.decode(second))
+        return bool(msgpack.decode(without_zones(first)) == msgpack.decode(second))
     return False
 
 

@@ -15,9 +15,10 @@ import msgspec
 from msgspec import NODEFAULT, msgpack
 from msgspec import inspect as seen
 
-from ..._util.canonical import ordered
+from ..._util.canonical import encode, ordered
 from ..._util.stored_objects import Objects
 from ..._values.codec.coders import decoder, encoder
+from ..._values.codec.zones import EXACT_TIMES
 from ..._values.types.annotations import Kind
 from ..._values.types.converted_types import WrappedType
 from ..._values.types.defaults import is_constant_factory
@@ -96,21 +97,21 @@ class RecordField:
     def encode_default(self) -> bytes:
         """Runs the application's factory, unless the default is constant."""
         assert self.make_default is not None
-        return self._constant_default if self.has_constant_default else self._canonical(self.make_default())
+        return self._constant_default if self.has_constant_default else self._with_zones(self.make_default())
 
     @cached_property
     def _constant_default(self) -> bytes:
         assert self.make_default is not None
-        return self._canonical(self.make_default())
+        return self._with_zones(self.make_default())
 
     def spellings_of_default(self) -> list[bytes]:
         """Returns the encodings that the constant default has in calls: as it is, or converted to the field's type."""
         assert self.make_default is not None
         found = []
         with suppress(*_ENCODING_ERRORS):
-            found.append(self._constant_default)
+            found.append(self._canonical(self.make_default()))
             found.append(encoder(models=self._objects)(self.make_default()))
-            found.append(self._canonical(decoder(annotation_of(self.info), self.info)(self._constant_default)))
+            found.append(self._canonical(decoder(annotation_of(self.info), self.info)(found[0])))
         return list(dict.fromkeys(found))
 
     @cached_property
@@ -119,6 +120,9 @@ class RecordField:
 
     def _canonical(self, value: Any) -> bytes:
         return msgpack.encode(ordered(value, offsets=True, models=self._objects))
+
+    def _with_zones(self, value: Any) -> bytes:
+        return encode(ordered(value, offsets=True, times=EXACT_TIMES.replace, models=self._objects))
 
 
 def shape_of_arguments(parameters: Mapping[str, inspect.Parameter], kinds: Mapping[str, Kind]) -> Shape:

@@ -11,11 +11,16 @@ from ..state.schema import encode_schema, schema_of
 
 
 async def migrated_contents(
-    state: Any, layout: Layout, row_defaults: dict[str, list[Default]], old: Layout, previous: Contents | None
+    state: Any,
+    layout: Layout,
+    row_defaults: dict[str, list[Default]],
+    old: Layout,
+    previous: Contents | None,
+    format: int,
 ) -> Contents:
     """`previous` is None if the old version is a deterministic class."""
     contents = Contents(encode_schema(schema_of(layout, has_defaults=False)), state.raft)
-    await Slices().run(fill_contents(contents, state, layout, row_defaults))
+    await Slices().run(fill_contents(contents, state, layout, row_defaults, format))
 
     were_alarms_carried = ALARMS in old.parts and ALARMS in layout.parts
     if previous is not None and not were_alarms_carried:

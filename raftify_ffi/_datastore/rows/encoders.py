@@ -10,11 +10,12 @@ from typing import Any, Final
 
 import msgspec
 
-from ..._context.moment import in_format
-from ..._formats import DATASTORE_FORMAT
-from ..._values.codec.result_encoder import ResultEncoder
+from ..._context.moment import running_format
+from ..._formats import EXACT_TIME_FORMAT
+from ..._values.codec.result_encoder import ResultEncoder, encode_times
 from ..._values.codec.row_codec import RowEncoder, unconstrained_decoder
 from ..._values.codec.validation import contents
+from ..._values.codec.zones import EXACT_TIMES, NAMED_ZONES, TimeForm
 from ..._values.types.annotations import Kind
 from .class_defaults import assign_class_defaults
 
@@ -28,12 +29,14 @@ class DatastoreRowEncoder(RowEncoder):
         super().__init__(kind)
         self._has_open_enums = any(_has_own_missing(cls) for _, cls in kind.classes)
 
-    def _convert(self, value: Any, state: Any) -> bytes:
-        if self._kind.times:  # a row always keeps its named zones
-            return in_format(DATASTORE_FORMAT, self._convert_row, value, state)
-        return self._convert_row(value, state)
+    def _time_form(self) -> TimeForm:
+        """A row always keeps its named zones."""
+        return EXACT_TIMES if running_format() >= EXACT_TIME_FORMAT else NAMED_ZONES
 
-    def _convert_row(self, value: Any, state: Any) -> bytes:
+    def encode_unchecked(self, value: Any) -> bytes:
+        return encode_times(value, self._kind, self._time_form())
+
+    def _convert(self, value: Any, state: Any) -> bytes:
         try:
             data = super()._convert(value, state)
         except _CONVERSION_ERRORS:
@@ -52,6 +55,10 @@ class DatastoreRowEncoder(RowEncoder):
 
 class DatastoreResultEncoder(ResultEncoder):
     """A result has all its fields, because the caller's release may have other defaults."""
+
+    def _with_json(self, value: Any) -> Any:
+        """A model leaves out what it would in a response of FastAPI, such as its secrets."""
+        return self._json.converted(value, dumps_models=True)
 
     def _convert(self, value: Any, state: Any) -> bytes:
         try:

@@ -19,9 +19,9 @@ from ..._tables.field import TableBackedMapping, TableType
 from ..._tables.index_markers import Index
 from ..._tables.typed import Table
 from ..._util.blame import blame_row
-from ..._values.codec.compare import difference, loss
+from ..._values.codec.compare import difference
 from ..._values.codec.complete import CompletenessCheck
-from ..._values.codec.row_codec import encode_with_zones, unconstrained_decoder
+from ..._values.codec.row_codec import unconstrained_decoder
 from ..._values.codec.value_codec import Codec
 from ..._values.constraints.check import ConstraintCheck
 from ..._values.stepwise import Steps
@@ -72,7 +72,8 @@ class RowType(TableType):
         if assign_defaults := default_assigner(row.info):
             self.decode = functools.partial(_decode_with_defaults, self.decode, assign_defaults)
 
-        self._encode = DatastoreRowEncoder(row).encode
+        self._encoder = DatastoreRowEncoder(row)
+        self._encode = self._encoder.encode
 
     def __reduce__(self) -> tuple[Any, ...]:
         return RowType, (self.where, self._written, self._place, self._default), self.indexes and self.indexes.markers
@@ -172,18 +173,19 @@ class RowType(TableType):
             return None
 
         try:
-            decoded = self._decode_unconstrained(encode_with_zones(value, self.row))
-            if loss(value, decoded) or not allowed.issuperset(violations(info, decoded)):
+            data = self._encoder.encode_unconstrained(value)
+            decoded = self._decode_unconstrained(data)
+            if not allowed.issuperset(violations(info, decoded)):
                 return None
             reject_undeclared_members(decoded)
-            return self.stored_type.to_stored(encode_with_zones(decoded, self.row))
+            return self.stored_type.to_stored(data)
         except _CODEC_ERRORS:
             return None
 
     def restores_exactly(self, value: Any) -> bool:
         """Whether a value decodes to an identical one, apart from constraints."""
         try:
-            return not difference(value, self._decode_unconstrained(encode_with_zones(value, self.row)))
+            return not difference(value, self._decode_unconstrained(self._encoder.encode_unchecked(value)))
         except _CODEC_ERRORS:
             return False
 

@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from ..._classes.definition.layout import Layout
 from ..._classes.timed import Alarms, checked_alarm_name
-from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of
+from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment, attributes_of, in_format
 from ..._errors import OTHER_RELEASE, Refused
 from ..._ffi.durations import Duration
 from ..._tables.byte_table import ByteTable
@@ -164,7 +164,7 @@ def _completed_copy(table: Table[Any, Any]) -> Generator[None, None, Table[Any, 
 
 
 def fill_contents(
-    contents: Contents, state: Any, layout: Layout, row_defaults: dict[str, list[Default]]
+    contents: Contents, state: Any, layout: Layout, row_defaults: dict[str, list[Default]], format: int
 ) -> Iterator[None]:
     """Copies the fields of an ordinary object into new contents, in steps. Raises `TypeError` for an invalid value.
 
@@ -172,10 +172,10 @@ def fill_contents(
     """
     attributes = vars(state)
     for name, declared in field_types(type(state).__name__, layout).items():
-        contents.set_field(name, declared.encode(attributes[name]))
+        contents.set_field(name, in_format(format, declared.encode, attributes[name]))
 
     for name, table_type in layout.tables.items():
-        table = table_type.convert(attributes[name])
+        table = in_format(format, table_type.convert, attributes[name])
         if not (defaults := row_defaults.get(name)):
             contents.tables[name] = copy.copy(table._data)
             continue

@@ -97,6 +97,9 @@ class ClassCaller(NodeCaller):
 
     # ---- typed calls -------------------------------------------------------------------------------------------------
 
+    async def _library_format(self, limit: float | None) -> int:
+        return self._machine.active_format()
+
     async def _first_route(
         self, method: Method[Any, Any, Any], path: Path | None, timeout: Timeout
     ) -> tuple[Route, Timeout]:

@@ -12,7 +12,7 @@ import types
 from collections.abc import Callable, Container, Iterator, Sequence
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from itertools import chain, compress, repeat
+from itertools import chain, compress, repeat, starmap
 from operator import attrgetter, is_
 from typing import Any, Final, cast
 from uuid import UUID
@@ -20,6 +20,7 @@ from uuid import UUID
 import msgspec
 from msgspec import msgpack
 
+from ..._formats import NEWEST_FORMAT, STRICT_CONVERSION_FORMAT
 from ..._util.canonical import SETS, ordered
 from ..._util.models import allows_extra, generic_origin, is_model, model_field_names, undeclared_attributes
 from ..._util.numpy_numbers import encode_numpy, without_numpy
@@ -110,10 +111,21 @@ def difference(value: Any, decoded: Any) -> str:
     return "" if identical(value, decoded) else next(_Walk(exact=True).compare(value, decoded), "")
 
 
-def loss(value: Any, decoded: Any) -> str:
+def loss(value: Any, decoded: Any, format: int = NEWEST_FORMAT) -> str:
     """Like `difference`, but allows conversions to the declared type that lose no data, such as a tuple to a
-    list or `0` to `Decimal(0)`."""
-    return "" if identical(value, decoded) else next(_Walk(exact=False).compare(value, decoded), "")
+    list or `0` to `Decimal(0)`. Older library formats allow more."""
+    if identical(value, decoded):
+        return ""
+    walk = _Walk(exact=False, checks_meaning=format >= STRICT_CONVERSION_FORMAT)
+    return next(walk.compare(value, decoded), "")
+
+
+def _is_same_member(member: enum.Enum, declared: enum.Enum) -> bool:
+    """Whether a member stands for the declared one, which has its value. It may be of another version of that enum."""
+    named = type(declared).__members__.get(member.name)
+    if named is None:
+        return type(member).__name__ == type(declared).__name__  # it has been renamed
+    return named is declared
 
 
 def attribute_difference(record: Any, restored: Any) -> str:
@@ -208,8 +220,9 @@ def _extra_attributes(record: Any) -> dict[str, Any]:
 class _Walk:
     """The slow path, which visits each value and yields a description of each difference."""
 
-    def __init__(self, exact: bool) -> None:
+    def __init__(self, exact: bool, checks_meaning: bool = False) -> None:
         self._exact = exact
+        self._checks_meaning = checks_meaning
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
         value = value.copy() if isinstance(value, UnpackedTable) else without_numpy(value)
@@ -217,6 +230,8 @@ class _Walk:
             yield _changed(value, decoded)
         elif type(decoded) is frozendict and isinstance(value, (dict, frozendict)):
             yield from self.compare(dict(value), dict(decoded))
+        elif self._checks_meaning and (changed := changed_meaning(value, decoded)):
+            yield changed
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:
             if isinstance(value, dict) and isinstance(decoded, dict) and len(value) == len(decoded):
                 yield from self._dicts(value, decoded)
@@ -245,6 +260,9 @@ class _Walk:
 
     def _items(self, value: Any, decoded: Any) -> Iterator[str]:
         if isinstance(decoded, SETS):
+            if self._checks_meaning and (pairs := _paired_by_encoding(value, decoded)):
+                yield from chain.from_iterable(starmap(self.compare, pairs))
+                return
             if not self._exact:
                 value = {_sort_key(one): one for one in value}.values()  # a list may repeat an item
             value, decoded = sorted(value, key=_sort_key), sorted(decoded, key=_sort_key)
@@ -269,6 +287,13 @@ class _Walk:
         if kind is datetime or kind is time:
             return _clock(value, self._exact) == _clock(decoded, self._exact)
         return _encode(value) == _encode(decoded) if kind is float or kind is Decimal else bool(value == decoded)
+
+
+def _paired_by_encoding(items: Any, decoded: Any) -> list[tuple[Any, Any]]:
+    """Pairs each item with its copy in a set, which several may share. Returns nothing if one has another encoding."""
+    copies = {_sort_key(one): one for one in decoded}
+    pairs = [(one, copies.get(_sort_key(one), _MISSING)) for one in items]
+    return [] if any(copied is _MISSING for _, copied in pairs) else pairs
 
 
 def _fields_set_changes(model: Any, decoded: Any) -> Iterator[str]:
@@ -342,6 +367,25 @@ def _loses_its_class(value: Any, decoded: Any) -> bool:
     return not is_named_tuple and type(value).__module__ != "collections"
 
 
+def changed_meaning(value: Any, decoded: Any) -> str:
+    """The encoding lacks the names of an enum's members and of a named tuple's fields, so these can be confused."""
+    given, declared = type(value), type(decoded)
+    if given is declared:
+        return ""
+
+    if isinstance(value, enum.Enum) and isinstance(decoded, enum.Enum) and not _is_same_member(value, decoded):
+        return (
+            f"{given.__name__}.{value.name}, which would become {declared.__name__}.{decoded.name}; use a member of "
+            f"{declared.__name__}"
+        )
+
+    if isinstance(value, tuple) and isinstance(decoded, tuple) and given.__name__ != declared.__name__:
+        for ours, theirs in zip(getattr(given, "_fields", ()), getattr(declared, "_fields", ())):
+            if ours != theirs:
+                return f"{given.__name__}.{ours}, which would become {declared.__name__}.{theirs}; use a {declared.__name__}"
+    return ""
+
+
 def _converts_to(value: Any, decoded: Any) -> bool:
     if wrapper_name(type(value)) is not None:
         return False  # a secret must not become a plain string
@@ -352,7 +396,9 @@ def _converts_to(value: Any, decoded: Any) -> bool:
     if isinstance(value, enum.Enum) and isinstance(decoded, enum.Enum):
         return type(decoded).__members__.get(value.name, decoded) is decoded  # the enum of another version
     try:
-        return _sort_key(msgpack.decode(_sort_key(value), type=type(decoded), strict=False)) == _sort_key(decoded)
+        # Before library format 10, nothing enters a frozendict. Later ones replace it first (`rebuilding.py`).
+        data = _encode(value) if type(value) is frozendict else _sort_key(value)
+        return _sort_key(msgpack.decode(data, type=type(decoded), strict=False)) == _sort_key(decoded)
     except TypeError, ValueError, msgspec.MsgspecError:
         return False
 

@@ -1,27 +1,39 @@
 """Encodes the results of methods. `row_codec.py` extends this for the rows of tables."""
 
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
 
-from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING
-from ..._util.canonical import SETS, ordered
-from ..._util.large_values import check_room, size_of
+from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, running_format
+from ..._formats import STRICT_CONVERSION_FORMAT, ZONED_CALL_FORMAT
+from ..._util.canonical import SETS, encode, ordered
+from ..._util.large_values import TOO_DEEP, check_room, size_of
 from ..types.annotations import Kind
 from ..types.table_types import TableBacked
-from .coders import safe_encoder
+from .coders import Decode, safe_encoder
 from .compare import identical, loss
+from .json_values import JsonValues
+from .rebuilding import without_frozendicts, without_numpy_numbers
+from .validation import contents
 from .value_codec import Codec, is_exact, types_in
+from .zoned_decoder import ZonedDecoder
+from .zones import EXACT_TIMES, NAMED_ZONES, PLAIN_OFFSETS, REPORTED_TIMES, TimeForm
 
 _encode: Final = safe_encoder(models=False)
+_CONVERSION_ERRORS: Final = (TypeError, ValueError, msgspec.MsgspecError)
 
 
 class ResultEncoder:
     """Returns the same bytes on every node and in every release, or raises the same error."""
 
-    def __init__(self, kind: Kind) -> None:
+    def __init__(self, kind: Kind, *, keeps_zones: bool = False) -> None:
+        """`keeps_zones` is for the callers that ask for them."""
         self._kind = kind
+        self._keeps_zones = keeps_zones
+        self._zoned = ZonedDecoder(kind)
         self._codec = Codec(kind)
         self._encode_lossless = self._codec.lossless.encode
 
@@ -38,18 +50,77 @@ class ResultEncoder:
 
     def _convert(self, value: Any, state: Any) -> bytes:
         """Converts a value to the declared type, or raises."""
-        check_room(size_of(value))
+        size = size_of(value)
+        check_room(size)
+        is_checked = running_format() >= STRICT_CONVERSION_FORMAT
+        if is_checked and not size:
+            raise RecursionError(TOO_DEEP)
         data = self._convert_simple(value)
         if data is not None:
             return data
 
         if isinstance(value, TableBacked) and isinstance(value, Mapping):
             value = dict(value.items())
-        if state is None:
-            return self._convert_exactly(value, is_strict=True)
-        if is_exact(state):
-            return self._convert_exactly(value, is_strict=state.__dict__[RESERVED_ATTRIBUTE]._strict)
-        return self._convert_in_format_1(value)
+        if state is not None and not is_exact(state):
+            return self._convert_in_format_1(value)
+
+        if is_checked:
+            value = self._prepared(value)
+        return self._convert_with_times(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
+
+    def _prepared(self, value: Any) -> Any:
+        value = without_frozendicts(value)
+        return self._with_json(value) if self._kind.json else value
+
+    @cached_property
+    def _json(self) -> JsonValues:
+        return JsonValues(self._kind.info)
+
+    def _with_json(self, value: Any) -> Any:
+        """Returns the value with valid `Json`, or raises."""
+        return self._json.converted(value, dumps_models=False)
+
+    def _time_form(self) -> TimeForm | None:
+        if self._keeps_zones:
+            return REPORTED_TIMES
+        return PLAIN_OFFSETS if running_format() >= ZONED_CALL_FORMAT else None
+
+    def _convert_with_times(self, value: Any, is_strict: bool) -> bytes:
+        form = self._time_form() if self._kind.times else None
+        if form is None:
+            return self._convert_exactly(value, is_strict)
+
+        found = list(contents(value, self._kind.models))  # one walk finds both zones and sets
+        has_sets = any(kind in SETS for kind, _ in found)
+        if not form.is_needed(found):
+            return self._convert_exactly(value, is_strict, has_sets)
+
+        if is_strict and form is not NAMED_ZONES:
+            return self._convert_with_zones(value, has_sets, form)
+        with suppress(*_CONVERSION_ERRORS):
+            return self._convert_with_zones(value, has_sets, form)
+        return self._convert_exactly(value, is_strict, has_sets)
+
+    def _convert_with_zones(self, value: Any, has_sets: bool, form: TimeForm) -> bytes:
+        if has_sets:
+            self._reject_undeclared_sets(value)
+        if RUNNING.asks:
+            value = without_numpy_numbers(value)
+        self._codec.round_trip(value, keep_ints=False)  # only this decoder checks constraints
+        return self._encode_if_equal(value, self._zoned.decode, form)
+
+    def encode_unconstrained(self, value: Any) -> bytes:
+        """Like `encode`, for a value that breaks only a constraint."""
+        if running_format() >= STRICT_CONVERSION_FORMAT:
+            value = self._prepared(value)
+        return self._encode_if_equal(value, self._zoned.decode_unconstrained, self._time_form() or PLAIN_OFFSETS)
+
+    def _encode_if_equal(self, value: Any, decode: Decode, form: TimeForm) -> bytes:
+        exact = form if form is NAMED_ZONES else EXACT_TIMES
+        decoded = decode(encode_times(value, self._kind, exact))
+        if lost := loss(value, decoded, running_format()):
+            raise TypeError(f"it contains {lost}")
+        return encode_times(decoded, self._kind, form)
 
     def _convert_simple(self, value: Any) -> bytes | None:
         """Encodes the values that keep the rules of library format 1 in all later formats. These
@@ -83,7 +154,7 @@ class ResultEncoder:
         if not identical(value, decoded):
             if may_have_sets:
                 self._reject_undeclared_sets(value)
-            lost = loss(value, decoded)
+            lost = loss(value, decoded, running_format())
             if lost and is_strict:
                 raise TypeError(f"it contains {lost}")
             if lost:
@@ -109,3 +180,8 @@ class ResultEncoder:
     def _canonical(self, value: Any) -> bytes:
         """Encodes a value with its sets sorted, and with the defaults that only its classes hold."""
         return _encode(ordered(value, digits=True, offsets=True, models=self._kind.models))
+
+
+def encode_times(value: Any, kind: Kind, form: TimeForm) -> bytes:
+    """Encodes a value without validating it."""
+    return encode(ordered(value, digits=True, offsets=True, times=form.replace, models=kind.models))

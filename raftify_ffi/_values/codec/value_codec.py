@@ -28,7 +28,7 @@ from .exact_decoding import StoredDecoder
 from .lossless import LosslessEncoder
 from .model_marks import may_have_marks
 from .validation import contents
-from .zones import decode_with_zones, has_zones, with_zone
+from .zones import ALL_ZONES, decode_with_zones, with_zone
 
 
 class Codec:
@@ -90,7 +90,7 @@ class Codec:
         try:
             decoded = self.read(data)
         except msgspec.ValidationError:
-            if not (self._kind.times and has_zones(plain := decode_with_zones(data))):
+            if not (self._kind.times and ALL_ZONES.is_needed(contents(plain := decode_with_zones(data)))):
                 raise
             return self._stored_decoder(keep_ints=True).convert(plain)
         return self._as_stored(data, decoded, keep_ints=True)
@@ -173,7 +173,7 @@ class Codec:
 
     def encode_zones(self, value: Any) -> bytes | None:
         """Like `encode`, but also preserves time zones, which only `restore` can decode. None if there are none."""
-        if not self._kind.times or self.lossless.accepts(value) or not has_zones(value):
+        if not self._kind.times or self.lossless.accepts(value) or not ALL_ZONES.is_needed(contents(value)):
             return None
         zoned = ordered(value, digits=True, offsets=True, times=with_zone, models=self._kind.models)
         return strip(encode(zoned), self._kind.hidden)

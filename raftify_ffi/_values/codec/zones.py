@@ -1,4 +1,4 @@
-"""Stores the time zones of `datetime` and `time` values in snapshots and in the rows of tables.
+"""Stores the time zones of `datetime` and `time` values in snapshots, in the rows of tables, and in calls.
 
 The ordinary encoding keeps only a UTC offset in whole minutes. A value that has more is written as a MessagePack
 extension. Otherwise a restarted node would compute other times than the rest, for example across a daylight saving change.
@@ -8,29 +8,40 @@ import os
 import pickle
 import re
 import sys
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime, time, timedelta, timezone, tzinfo
 from functools import lru_cache
 from importlib import import_module
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import msgpack
 
-from ..._util.canonical import Replacement
-from .validation import contents
+from ..._util.canonical import Replacement, ReplaceTime, encode, ordered
+from ..._util.models import is_pydantic_zone
 
 #: The extension type of each class.
 _CODES: Final[dict[Any, int]] = {datetime: 1, time: 2}
 _CLASSES: Final = {code: cls for cls, code in _CODES.items()}
 _MINUTE: Final = timedelta(minutes=1)
 _MICROSECOND: Final = timedelta(microseconds=1)
+#: The keys that a call may name. The libraries would also take a path, or the local zone.
+_DATABASE_KEY: Final = re.compile(r"(?!localtime$)[\w+-]{1,32}(/[\w+-]{1,32}){0,3}", re.ASCII)
 
 
 class MissingZone(ValueError):
-    """This machine lacks a zone that is stored."""
+    """This machine lacks a zone."""
+
+    def __init__(self, key: str, package: str) -> None:
+        super().__init__(key, package)
+        self.key = key
+        self.package = package
+
+    def __str__(self) -> str:
+        problem = f"the state uses the time zone {self.key!r}, which this machine does not have"
+        return f"{problem}; install or update {self.package}"
 
 
 class _LibraryZone(msgspec.Struct, frozen=True):
@@ -51,6 +62,20 @@ class _Zoned(msgspec.Struct, array_like=True):
     #: A key of the time zone database, a zone of another library, a fixed offset in microseconds with its name, or None
     #: for a naive value.
     zone: str | _LibraryZone | tuple[int, str] | None
+    #: Only in a result: the UTC offset in microseconds, for a caller that lacks the zone or has other rules for it.
+    offset: int | None = None
+
+
+class TimeForm(NamedTuple):
+    """How to write the times that the ordinary encoding would change."""
+
+    applies_to: Callable[[datetime | time], bool]
+    #: Returns the extension of a time to which the form applies. Without it, such a time is written as well as possible.
+    replace: ReplaceTime | None
+
+    def is_needed(self, groups: Iterable[tuple[type, list[Any]]]) -> bool:
+        """Whether the `contents` of a value have such a time."""
+        return any(kind in _CODES and any(map(self.applies_to, found)) for kind, found in groups)
 
 
 _decode_extension: Final = msgpack.Decoder(_Zoned).decode
@@ -63,14 +88,20 @@ _STORED_ZONE: Final = re.compile(
 )
 
 
-def has_zones(value: Any) -> bool:
-    """Whether the value contains a time that needs the extension."""
-    return any(kind in _CODES and any(map(_needs_extension, found)) for kind, found in contents(value))
+def _is_kept_exactly(value: datetime | time) -> bool:
+    """The name of pydantic's zone only repeats its offset."""
+    zone = value.tzinfo
+    if is_pydantic_zone(zone):
+        return bool(value.fold) or _lacks_plain_offset(value)
+    return _needs_extension(value) and not (isinstance(zone, ZoneInfo) and _is_from_file(zone))
 
 
-def has_named_zones(groups: Iterable[tuple[type, list[Any]]]) -> bool:
-    """Whether the `contents` of a value have a time that needs the extension for a zone of the time zone database."""
-    return any(kind in _CODES and any(map(_has_named_zone, found)) for kind, found in groups)
+def _lacks_plain_offset(value: datetime | time) -> bool:
+    """Whether the value has a zone, but no UTC offset in whole minutes."""
+    if value.tzinfo is None:
+        return False
+    offset = value.utcoffset()
+    return offset is None or bool(offset % _MINUTE)
 
 
 def _has_named_zone(value: datetime | time) -> bool:
@@ -116,18 +147,40 @@ def _named(zone: Any) -> str | _LibraryZone | None:
 
 def with_zone(value: datetime | time) -> Replacement | None:
     """Returns the extension for a value that needs it."""
-    if not _needs_extension(value):
-        return None
+    return _extension(value) if _needs_extension(value) else None
+
+
+def _extension(value: datetime | time, reported_offset: timedelta | None = None) -> Replacement:
     zone: str | _LibraryZone | tuple[int, str] | None = _named(value.tzinfo)
     if zone is None and (offset := value.utcoffset()) is not None:
         zone = offset // _MICROSECOND, value.tzname() or timezone(offset).tzname(None)
-    stored = _Zoned(value.replace(tzinfo=None).isoformat(), value.fold, zone)
+    stored = [
+        value.replace(tzinfo=None).isoformat(),
+        value.fold,
+        zone,
+    ]  # as `_Zoned`, which would write a missing offset
+    if reported_offset is not None:
+        stored.append(reported_offset // _MICROSECOND)
     return Replacement(msgpack.Ext(_CODES[type(value)], msgpack.encode(stored)))
 
 
-def with_named_zone(value: datetime | time) -> Replacement | None:
-    """Like `with_zone`, but only for a zone of the time zone database."""
-    return with_zone(value) if _has_named_zone(value) else None
+#: The form of snapshots.
+ALL_ZONES: Final = TimeForm(_needs_extension, with_zone)
+#: The form of rows in library format 9, which keep only the zones of the time zone database.
+NAMED_ZONES: Final = TimeForm(_has_named_zone, lambda value: _extension(value) if _has_named_zone(value) else None)
+#: The form of later rows, and of arguments.
+EXACT_TIMES: Final = TimeForm(_is_kept_exactly, lambda value: _extension(value) if _is_kept_exactly(value) else None)
+#: The form of results, for a caller that asks for zones.
+REPORTED_TIMES: Final = TimeForm(
+    _is_kept_exactly, lambda value: _extension(value, value.utcoffset()) if _is_kept_exactly(value) else None
+)
+#: For any other caller. A `datetime` that lacks a plain offset is sent in UTC, and a `time` in a named zone as naive.
+PLAIN_OFFSETS: Final = TimeForm(_lacks_plain_offset, None)
+
+
+def encode_with_offsets(plain: Any) -> bytes:
+    """Returns the ordinary encoding of a result of `decode_with_zones`."""
+    return encode(ordered(plain, offsets=True))
 
 
 def decode_with_zones(data: Any) -> Any:
@@ -135,19 +188,25 @@ def decode_with_zones(data: Any) -> Any:
     return msgpack.decode(data, ext_hook=_from_extension)
 
 
-def decode_if_zoned(data: Any) -> Any:
+def decode_if_zoned(data: Any, *, is_trusted: bool = True) -> Any:
     """Like `decode_with_zones`, but returns None if the data has no extension, or cannot be decoded without its type."""
     times = []
 
     def from_extension(code: int, contents: memoryview) -> datetime | time:
-        times.append(_from_extension(code, contents))
+        times.append(_from_extension(code, contents, is_trusted))
         return times[-1]
 
     try:
         plain = msgpack.decode(data, ext_hook=from_extension)
-    except TypeError, msgspec.DecodeError:
+    except TypeError, OverflowError, msgspec.DecodeError:
         return None
     return plain if times else None
+
+
+def without_zones(data: Any) -> Any:
+    """Returns data from a caller with UTC offsets in place of its extensions."""
+    plain = decode_if_zoned(data, is_trusted=False)
+    return data if plain is None else encode_with_offsets(plain)
 
 
 def load_zones_of(rows: Collection[bytes]) -> None:
@@ -158,17 +217,6 @@ def load_zones_of(rows: Collection[bytes]) -> None:
     row_by_zone = {zone: data for data in rows for zone in _STORED_ZONE.findall(data)}
     for data in set(row_by_zone.values()):
         decode_if_zoned(data)
-
-
-def _from_extension(code: int, data: memoryview) -> datetime | time:
-    if code not in _CLASSES:
-        raise ValueError(f"unknown MessagePack extension {code}")
-    stored = _decode_extension(data)
-    value: datetime | time = _CLASSES[code].fromisoformat(stored.local)
-    zone = None if stored.zone is None else _zone(stored.zone)
-    if isinstance(value, datetime) and not stored.fold:
-        return datetime.combine(value, value.time(), zone)  # several times faster than `replace`
-    return value.replace(tzinfo=zone, fold=stored.fold)
 
 
 @lru_cache(maxsize=4096)  # zoneinfo and dateutil keep only eight unused zones, and read the others from their files
@@ -186,7 +234,47 @@ def _zone(stored: str | _LibraryZone | tuple[int, str]) -> tzinfo:
         else:
             zone = import_module("dateutil.tz").gettz(key)
     if zone is None:
-        raise MissingZone(
-            f"the state uses the time zone {key!r}, which this machine does not have; install or update {package}"
-        )
+        raise MissingZone(key, package)
     return zone
+
+
+def _zone_of_call(stored: str | _LibraryZone | tuple[int, str]) -> tzinfo:
+    """Like `_zone`, but raises `ValueError` for whatever is not a zone of the time zone database."""
+    if isinstance(stored, tuple):
+        return _zone(stored)
+
+    key = stored if isinstance(stored, str) else stored.key
+    if _DATABASE_KEY.fullmatch(key):
+        with suppress(AttributeError, IsADirectoryError):  # pytz has no periods for a fixed zone
+            zone = _zone(stored)
+            if _named(zone) is not None:
+                return zone
+    raise ValueError(
+        f"{key!r:.100} is not in the time zone database; use a key such as 'Europe/Paris', or a UTC offset"
+    )
+
+
+def _from_extension(code: int, data: memoryview, is_trusted: bool = True) -> datetime | time:
+    if code not in _CLASSES:
+        raise ValueError(f"unknown MessagePack extension {code}")
+    stored = _decode_extension(data)
+    local: datetime | time = _CLASSES[code].fromisoformat(stored.local)
+    if stored.zone is None:
+        return _in_zone(local, None, stored.fold)
+    if not is_trusted:  # all nodes must agree on an argument, so it has no fallback
+        return _in_zone(local, _zone_of_call(stored.zone), stored.fold)
+    if stored.offset is None:
+        return _in_zone(local, _zone(stored.zone), stored.fold)
+
+    offset = stored.offset * _MICROSECOND
+    with suppress(MissingZone):
+        value = _in_zone(local, _zone(stored.zone), stored.fold)
+        if value.utcoffset() == offset:
+            return value
+    return _in_zone(local, timezone(offset), stored.fold)
+
+
+def _in_zone(local: datetime | time, zone: tzinfo | None, fold: int) -> datetime | time:
+    if isinstance(local, datetime) and not fold:
+        return datetime.combine(local, local.time(), zone)  # several times faster than `replace`
+    return local.replace(tzinfo=zone, fold=fold)

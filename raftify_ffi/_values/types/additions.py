@@ -19,6 +19,7 @@ from msgspec import msgpack
 from ..._util.canonical import ordered
 from ..._util.models import UNSET_KEY
 from ..codec.coders import decoder
+from ..codec.zones import without_zones
 from .defaults import equals_default
 from .record_hints import record_hints
 from .since import Since
@@ -89,7 +90,7 @@ class Addition(NamedTuple):
         if not self.default.data:
             return False
         decode = _decoder_of(self.annotation)
-        return equals_default(decode(data), decode(self.default.data))
+        return equals_default(decode(without_zones(data)), decode(self.default.data))
 
 
 def _decoder_of(annotation: Any) -> Callable[[Any], Any]:

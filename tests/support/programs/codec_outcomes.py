@@ -22,12 +22,12 @@ sys.path.insert(0, str(Path(__file__).parents[2]))
 from msgspec import Raw, msgpack
 
 from raftify_ffi import Replicated, Since, Table, command, query
-from support.compat.private_names import check_no_defaults, signature_of
+from support.compat.private_names import check_no_defaults, in_format, signature_of
 from support.replicated.generated_types import fingerprint
 from support.replicated.replica import Replica
 from support.replicated.seeded_types import Sample, basic_types, mutated, nested_type, scalar_unions
 
-#: The newest library format of the previous release.
+#: The newest library format of the previous release. Callers and queries must be told to keep its rules.
 NEWEST_FORMAT = 9
 VALUES_PER_STAGE = 4
 MUTATIONS_PER_VALUE = 4
@@ -123,7 +123,9 @@ class Stage:
 
     async def arguments(self, seed: int) -> None:
         signature = signature_of(self.holder.take).at(self.replica.machine.interface.version)
-        data = await self.report("write", lambda: signature.write((self.sample.value(seed),), {}))
+        data = await self.report(
+            "write", lambda: in_format(NEWEST_FORMAT, signature.write, (self.sample.value(seed),), {})
+        )
         if data is FAILED:
             return
 
@@ -132,7 +134,7 @@ class Stage:
             await self.report("read", self.replica.apply, self.entry("take", value=Raw(sent), weight=1))
 
     async def results(self, seed: int) -> None:
-        await self.report("query", self.replica.machine.query, self.entry("ask", seed=seed))
+        await self.report("query", in_format, NEWEST_FORMAT, self.replica.machine.query, self.entry("ask", seed=seed))
         data = await self.report("result", self.replica.apply, self.entry("give", seed=seed))
         if data is not FAILED:
             for answer in self.with_mutations(data):

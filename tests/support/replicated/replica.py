@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from raftify_ffi import Replicated, command
 from raftify_ffi._model.store import placed
-from support.compat.private_names import DeterministicMachine, head_of, row, signature_of
+from support.compat.private_names import DeterministicMachine, call_in_format, head_of, row, signature_of
 
 
 def as_older_release(state: bytes) -> bytes:
@@ -41,10 +41,12 @@ class Replica:
         applied = placed(self.machine.interface.version, False, self.format)(self._index, 1, float(self._index))
         return self.machine.apply(entry, applied)
 
+    def encode(self, method: Any, *arguments: Any) -> bytes:
+        entry = self.machine.interface.beginning(method.name) + signature_of(method).write(arguments, {})
+        return call_in_format(entry, self.format)
+
     def call(self, method: Any, *arguments: Any) -> Any:
-        signature = signature_of(method)
-        entry = self.machine.interface.beginning(method.name) + signature.write(arguments, {})
-        return signature.result(self.apply(entry))
+        return signature_of(method).result(self.apply(self.encode(method, *arguments)))
 
     async def upgrade(self, version: int) -> None:
         self._index += 1

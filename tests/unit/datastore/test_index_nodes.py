@@ -143,7 +143,7 @@ def test_an_alarm_handler_looks_rows_up_and_is_undone_for_a_duplicate():
 
 def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monkeypatch):
     def missing(key):
-        raise zones.MissingZone(f"no zone {key}")
+        raise zones.MissingZone(key, "tzdata")
 
     pair = Pair(Plain, Indexed)
     (entry,) = pair.prepare(pair.encode(Plain.put, 7, "ann", "", "Asia/Seoul"))
@@ -151,7 +151,7 @@ def test_a_row_that_cannot_be_indexed_fails_only_the_lookups_of_that_index(monke
     pair.apply(entry)
 
     users = pair.state.users
-    with pytest.raises(ValueError, match=r'by\("seen"\) cannot index Indexed\.users\[7\]: no zone Asia/Seoul'):
+    with pytest.raises(ValueError, match=r'by\("seen"\) cannot index Indexed\.users\[7\]: .*Asia/Seoul'):
         users.by("seen").count()
     assert users.by("email").count() == 1
 
@@ -168,14 +168,14 @@ def test_a_leader_that_lacks_the_zone_of_a_row_accepts_no_value_that_may_duplica
             self.users[8] = User("bob", seen=datetime.now(UTC))
 
     def missing(key):
-        raise zones.MissingZone(f"no zone {key}")
+        raise zones.MissingZone(key, "tzdata")
 
     pair = Pair(Bookings)
     (entry,) = pair.prepare(pair.encode(Plain.put, 7, "ann", "", "Asia/Seoul"))
     monkeypatch.setattr(zones, "_zone", missing)
     pair.apply(entry)
 
-    with pytest.raises(Refused, match=r"cannot check that the seen of Bookings\.users is unique.*no zone") as caught:
+    with pytest.raises(Refused, match=r"cannot check that the seen of Bookings\.users is unique.*Asia/Seoul") as caught:
         pair.call(Bookings.book)
     assert caught.value.retryable
 

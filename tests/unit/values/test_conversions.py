@@ -1,0 +1,179 @@
+"""A conversion to the declared type never changes what a value means."""
+
+import enum
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Annotated, Any, NamedTuple
+from uuid import UUID
+
+import pytest
+from msgspec import Meta, Raw, msgpack
+from pydantic import BaseModel, Field, SecretStr
+
+from raftify_ffi import ApplyError, Datastore, InvalidArgument, Json, Replicated, Table, command
+from support.replicated.datastores import Pair
+from support.replicated.replica import Replica
+from support.replicated.round_trips import PARIS, Plan, Position, Role, Size
+
+MEETING = datetime(2027, 3, 24, 9, tzinfo=PARIS)
+
+
+def keeper(base, annotation, value, key=("a", str)):
+    class Keeper(base):
+        rows: Table[key[1], annotation]
+
+        def __init__(self):
+            self.rows = Table()
+
+        @command
+        def take(self, value: annotation) -> None:
+            pass
+
+        @command
+        def keep(self) -> None:
+            self.rows[key[0]] = value
+
+        @command
+        def give(self) -> annotation:
+            return value
+
+    return Keeper
+
+
+def kept(cls, format=None):
+    nodes = Pair(cls) if format is None else Replica(cls, format=format)
+    nodes.call(cls.keep)
+    (entry,) = nodes.state.rows.items()
+    return entry
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "problem", "in_format_9"),
+    [
+        (Role, Plan.FREE, "Plan.FREE, which would become Role.ADMIN", Role.ADMIN),
+        (dict[Role, int], {Plan.FREE: 1}, "Plan.FREE", {Role.ADMIN: 1}),
+        (dict[str, Role], frozendict(a=Plan.FREE), "Plan.FREE", {"a": Role.ADMIN}),
+        (set[Role], [Plan.FREE, Role.ADMIN], "Plan.FREE", {Role.ADMIN}),
+        (Position, Size(1.0, 2.0), "Size.width, which would become Position.latitude", Position(1.0, 2.0)),
+    ],
+)
+def test_a_value_of_another_class_is_rejected_from_format_10(annotation, value, problem, in_format_9):
+    cls = keeper(Datastore, annotation, value)
+    with pytest.raises(InvalidArgument, match=problem):
+        Pair(cls).call(cls.take, value)
+    for method in (cls.keep, cls.give):
+        with pytest.raises(ApplyError, match=problem):
+            Pair(cls).call(method)
+
+    cls = keeper(Replicated, annotation, value)
+    with pytest.raises(TypeError, match=problem):
+        kept(cls, format=10)
+    assert kept(cls, format=9) == ("a", in_format_9)
+    assert Replica(cls, format=9).call(cls.give) == in_format_9
+
+
+def test_a_key_of_another_enum_is_rejected_from_format_10():
+    cls = keeper(Replicated, int, 0, key=(("a", Plan.FREE), tuple[str, Role]))
+    with pytest.raises(TypeError, match=r"invalid key for Keeper\.rows: Plan\.FREE"):
+        kept(cls, format=10)
+    assert kept(cls, format=9) == (("a", Role.ADMIN), 0)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (Role, enum.Enum("RoleV1", {"ADMIN": 1}).ADMIN, Role.ADMIN),
+        (Role, enum.Enum("Role", {"OWNER": 1}).OWNER, Role.ADMIN),
+        (Position, NamedTuple("PositionV1", [("latitude", float), ("longitude", float)])(1, 2), Position(1, 2)),
+        (Position, (1.0, 2.0), Position(1, 2)),
+    ],
+)
+def test_a_value_of_another_version_is_converted(annotation, value, expected):
+    _, row = kept(keeper(Datastore, annotation, value))
+    assert (type(row), row) == (annotation, expected)
+
+
+@dataclass
+class Order:
+    count: Annotated[int, Meta(ge=1)]
+    details: Any = None
+
+
+class User(BaseModel):
+    name: str
+    joined: datetime = datetime(2027, 1, 2, tzinfo=UTC)
+    password: str = Field("secret", exclude=True)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "problem"),
+    [
+        (dict, {"id": UUID(int=7)}, r"UUID at `.*\['id'\]`.*str\(value\)"),
+        (dict, {UUID(int=7): 1}, r"must be strings.*str\(\)"),
+        (list[Order], [Order(1, [Decimal(1)])], r"Decimal at `.*\[0\].details\[0\]`"),
+        (Order | None, {"count": 1, "details": (1, 2)}, r"tuple.*list\(value\)"),
+        (Any, MEETING, r"datetime.*isoformat"),
+        (Any, User(name="ann"), r"User.*model_dump"),
+    ],
+)
+def test_any_rejects_what_would_not_come_back_equal_and_says_what_to_write(annotation, value, problem):
+    cls = keeper(Datastore, annotation, value)
+    with pytest.raises(InvalidArgument, match=problem):
+        Pair(cls).call(cls.take, value)
+    with pytest.raises(ApplyError, match=problem):
+        kept(cls)
+
+
+def test_json_in_a_deterministic_row_is_converted_only_before_format_10():
+    cls = keeper(Replicated, Json, {"tags": ("a",)})
+    assert kept(cls, format=9) == ("a", {"tags": ["a"]})
+    with pytest.raises(TypeError, match="Json cannot hold tuple"):
+        kept(cls, format=10)
+
+
+def test_a_row_that_already_breaks_a_constraint_is_checked_too():
+    class Shop(Datastore):
+        orders: Table[str, Order]
+
+        @command
+        def note(self) -> None:
+            self.orders["a"].details = UUID(int=7)
+
+    pair = Pair(Shop)
+    for machine in (pair.leader, pair.follower):
+        machine.state.orders._data.put(b"a", msgpack.encode({"count": 0, "details": Raw(b"\xc0")}))
+    with pytest.raises(ApplyError):
+        pair.call(Shop.note)
+
+
+def test_a_result_is_converted_even_from_a_model():
+    cls = keeper(Datastore, tuple[User, datetime, Any], (User(name="a"), MEETING, [User(name="b"), MEETING, (1, 2)]))
+    user, meeting, converted = Pair(cls).call(cls.give)
+
+    assert (user, meeting.tzinfo) == (User(name="a"), PARIS)
+    assert converted == [{"name": "b", "joined": "2027-01-02T00:00:00Z"}, "2027-03-24T09:00:00+01:00", [1, 2]]
+
+
+def test_a_result_never_reveals_a_secret_as_any():
+    cls = keeper(Datastore, Any, {"key": SecretStr("hidden")})
+    with pytest.raises(ApplyError) as caught:
+        Pair(cls).call(cls.give)
+    assert "hidden" not in str(caught.value)
+
+
+def test_a_frozendict_keeps_its_zones_from_format_10():
+    cls = keeper(Replicated, dict[str, datetime], frozendict(opens=MEETING))
+    assert kept(cls, format=9)[1]["opens"].tzinfo is UTC
+    assert kept(cls, format=10)[1]["opens"].tzinfo is PARIS
+
+
+def test_a_value_that_contains_itself_is_rejected():
+    cycle = []
+    cycle.append(cycle)
+    cls = keeper(Datastore, tuple[datetime, Any], (MEETING, cycle))
+
+    with pytest.raises(InvalidArgument, match="contains itself"):
+        Pair(cls).call(cls.take, (MEETING, cycle))
+    with pytest.raises(ApplyError, match="contains itself"):
+        kept(cls)
