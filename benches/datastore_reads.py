@@ -92,7 +92,9 @@ async def start_watches(raft: Raft[Any], count: int) -> None:
 def measure_reports(nodes: Nodes) -> None:
     times = nodes.ask(nodes.leader, "reports")
     median, worst = statistics.median(times), statistics.quantiles(times, n=100)[-1]
-    print(f"{len(times)} writes beside reports of {REPORT_S:g} s: median {median:.0f} ms, 99th percentile {worst:.0f} ms")
+    print(
+        f"{len(times)} writes beside reports of {REPORT_S:g} s: median {median:.0f} ms, 99th percentile {worst:.0f} ms"
+    )
 
 
 def measure_watches(nodes: Nodes) -> None:
@@ -115,7 +117,9 @@ def measure() -> None:
             figures_of(nodes, "store", turn)
 
         turns = [[figures_of(nodes, "get", turn)[0] for nodes in clusters] for turn in range(ROUNDS)]
-        print(f"\na member's queries a second with {INFLIGHT} in flight, and their ratio to BENCH_OLDER_PYTHON: {cell(turns)}")
+        print(
+            f"\na member's queries a second with {INFLIGHT} in flight, and their ratio to BENCH_OLDER_PYTHON: {cell(turns)}"
+        )
         measure_watches(clusters[0])
         measure_reports(clusters[0])
 

@@ -16,7 +16,7 @@ _READ_BYTES: Final = 400
 _MAX_PREFIX_BYTES: Final = 64
 
 
-class Watch(Struct, eq=False):
+class WatchedRun(Struct, eq=False):
     """One finished run."""
 
     #: The engine's number for it.
@@ -30,25 +30,25 @@ class _Readers:
     """The watches of one space."""
 
     def __init__(self) -> None:
-        self.by_key: dict[bytes, set[Watch]] = {}
+        self.by_key: dict[bytes, set[WatchedRun]] = {}
         #: Each range, by what all its keys start with, and how many of those prefixes have each length.
-        self.by_prefix: dict[bytes, dict[Range, Watch]] = {}
+        self.by_prefix: dict[bytes, dict[Range, WatchedRun]] = {}
         self._lengths = Counter[int]()
 
-    def of_key(self, key: bytes) -> list[Watch]:
+    def of_key(self, key: bytes) -> list[WatchedRun]:
         found = list(self.by_key.get(key, ()))
         for length in self._lengths:
             if ranges := self.by_prefix.get(key[:length]):
                 found += [watch for read, watch in ranges.items() if key in read]
         return found
 
-    def __iter__(self) -> Iterator[Watch]:
+    def __iter__(self) -> Iterator[WatchedRun]:
         for watches in self.by_key.values():
             yield from watches
         for ranges in self.by_prefix.values():
             yield from ranges.values()
 
-    def add_range(self, read: Range, watch: Watch) -> None:
+    def add_range(self, read: Range, watch: WatchedRun) -> None:
         prefix = _prefix_of(read)
         if prefix not in self.by_prefix:
             self.by_prefix[prefix] = {}
@@ -62,7 +62,7 @@ class _Readers:
             del self.by_prefix[prefix]
             self._lengths -= {len(prefix): 1}
 
-    def remove_key(self, key: bytes, watch: Watch) -> None:
+    def remove_key(self, key: bytes, watch: WatchedRun) -> None:
         self.by_key[key].remove(watch)
         if not self.by_key[key]:
             del self.by_key[key]
@@ -78,12 +78,12 @@ class ReadIndex:
         self._max_bytes = max_bytes
         self._size = 0
         #: By their queries, oldest first.
-        self._watches: OrderedDict[bytes, Watch] = OrderedDict()
+        self._watches: OrderedDict[bytes, WatchedRun] = OrderedDict()
         #: Only those that have readers.
         self.spaces: dict[Space, _Readers] = {}
         self.changed: list[int] = []
 
-    def add(self, watch: Watch) -> None:
+    def add(self, watch: WatchedRun) -> None:
         if (previous := self._watches.get(watch.query)) is not None:
             self._report(previous)  # it may be the later run, if the engine had given up on this one
         self._watches[watch.query] = watch
@@ -117,7 +117,7 @@ class ReadIndex:
             self.spaces[space] = _Readers()
         return self.spaces[space]
 
-    def _report(self, watch: Watch) -> None:
+    def _report(self, watch: WatchedRun) -> None:
         self.changed.append(watch.token)
         del self._watches[watch.query]
         self._size -= watch.size

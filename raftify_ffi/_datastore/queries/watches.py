@@ -12,7 +12,7 @@ from ..state.binding import ALARMS
 from ..state.contents import Contents
 from ..state.log_entries import Entry, TableChange
 from .frozen_state import FrozenState
-from .read_index import ReadIndex, Watch
+from .read_index import ReadIndex, WatchedRun
 from .read_set import ATTRIBUTES, ReadSet, entries_of, keys_of
 
 #: More tokens than this count as all. It exceeds a node's limit on concurrent watches.
@@ -27,7 +27,7 @@ class Watches:
         self._max_bytes = max_bytes
         self._index = ReadIndex(max_bytes)
         #: The runs that have ended, but are not in the index yet.
-        self._ended: deque[Watch] = deque()
+        self._ended: deque[WatchedRun] = deque()
         self._has_forgotten = False
 
     def add(self, token: int, data: bytes) -> None:
@@ -41,7 +41,7 @@ class Watches:
             result = answer()
         finally:
             frozen.moment._reads = None
-        self._ended.append(Watch(token, data, reads.copy()))
+        self._ended.append(WatchedRun(token, data, reads.copy()))
         return result
 
     def _index_ended_runs(self) -> None:
