@@ -17,6 +17,7 @@ import msgspec.inspect
 from ..._errors import InvalidArgument, Refused
 from ..._values.codec.compare import field_names, identical, loss
 from ..._values.types.type_info import reject_crashing_unions
+from .declared_fields import encode_fields
 from .errors import WrongType
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
 from .values import value_of, written
@@ -40,6 +41,8 @@ class ValueCodec[V = Any]:
 
     #: Whether a stored value can have fields that the type does not declare.
     has_records = False
+    #: The encoded `DeclaredFields`, if they can describe those records.
+    declared_fields: bytes | None = None
 
     def check_integers(self, where: str) -> None:
         """Raises `InvalidArgument` unless every integer is a valid value. The cluster does not know the type, so it
@@ -66,6 +69,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
         self._name = _name_of(annotation)
         self._type = msgspec.inspect.type_info(annotation)
         self.has_records = has_records(self._type)
+        self.declared_fields = encode_fields(self._type)
 
     def check_integers(self, where: str) -> None:
         try:

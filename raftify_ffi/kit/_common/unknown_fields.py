@@ -39,6 +39,15 @@ def has_unknown_fields(kind: inspect.Type, data: Any) -> bool:
     return any(unknown for _, unknown in _records_in(kind, data))
 
 
+def named_fields(kind: inspect.Type) -> dict[str, inspect.Type] | None:
+    """Returns the types of a record's fields and of its tag, or None unless the record is stored as a map."""
+    if not isinstance(kind, _RECORDS) or _is_array(kind):
+        return None
+    fields = {field.encode_name: field.type for field in kind.fields}
+    tag = _tag_position(kind)
+    return fields if tag is None else fields | {str(tag): inspect.AnyType()}
+
+
 def with_unknown_fields(kind: inspect.Type, stored: Any, new: Any) -> Any:
     """Returns `new` with the unknown fields of the value that it replaces. Raises `FieldWouldBeLost`."""
     merge = _Merge()

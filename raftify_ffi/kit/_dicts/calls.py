@@ -12,7 +12,9 @@ from ..._classes.definition.arguments import MAX_COMMAND_ITEMS
 from ..._errors import RaftTimeout, Refused
 from ..._ffi.timeouts import Timeout, remaining
 from ..._util.backoff import FULL_JITTER, jittered
+from .._common.declared_fields import is_small
 from .._common.errors import WrongType
+from .._common.library_format import missing_format
 from .._common.part import PartProxy
 from .._common.typed import ValueCodec
 from .._common.values import text_of
@@ -27,6 +29,8 @@ _MAX_KEYS_PER_QUERY: Final = 1000
 _SWAP_ATTEMPTS: Final = 3
 #: The maximum backoff after a conflict, in seconds per previous attempt.
 _BACKOFF_STEP_S: Final = 0.01
+#: After this long, a client tries again whether the cluster has the library format for `Dicts.write_declared`.
+_FORMAT_RECHECK_S: Final = 10.0
 
 
 class Write(NamedTuple):
@@ -55,6 +59,9 @@ class DictCalls:
         self._reads = ByName(self.find, None)
         self._writes = ByName(self._write, part.caller.abandoned)
         self._swaps = ByName(self._swap, part.caller.abandoned, beside=self._writes)
+        self._declared_writes = ByName(self._write_declared, part.caller.abandoned, beside=self._writes)
+        #: Until this `time.monotonic()`, the cluster is assumed to lack `Dicts.write_declared`.
+        self._older_format_until = 0.0
         self._turns: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str, str], asyncio.Lock] = (
             WeakValueDictionary()
         )
@@ -66,6 +73,14 @@ class DictCalls:
         """Returns the new version of the keys, or 0 if the write only deletes one key that does not exist."""
         size = sum(map(len, filter(None, write.values.values())))
         return self._writes.of(at).ask(write, size, write.values.keys())
+
+    async def write_declared(self, at: At, write: Write, fields: bytes) -> int | None:
+        """Returns the new version, or None without writing if a stored value may have other fields than these."""
+        if time.monotonic() < self._older_format_until:
+            return None
+        size = sum(map(len, filter(None, write.values.values())))
+        version = await self._declared_writes.of((at, fields)).ask(write, size, write.values.keys())
+        return None if version == REJECTED else version
 
     def swap(self, at: At, swap: Swap) -> Coroutine[Any, Any, int]:
         """Returns the new version of the keys, or raises `Refused` if one has changed."""
@@ -92,12 +107,20 @@ class DictCalls:
             if len(values) == 1 and None in values.values():
                 return await part.call(Dicts.write_each, name, values, [1], {})
             return [await part.call(Dicts.write, name, values, {}, ttls)]
-        values = {key: data for write in writes for key, data in write.values.items()}
-        ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
         # A cluster in library format 1 rejects this command. The writes are then sent one by one.
-        sizes = [len(write.values) for write in writes]
-        versions = await part.call_in_active_format(Dicts.write_each, name, values, sizes, ttls)
+        versions = await part.call_in_active_format(Dicts.write_each, name, *_joined(writes))
         return [RETRY_ALONE if version == REJECTED else version for version in versions]
+
+    async def _write_declared(self, batch: tuple[At, bytes], writes: list[Write]) -> list[int]:
+        (name, limit), fields = batch
+        try:
+            part = self.part.within(limit)
+            return await part.call_in_active_format(Dicts.write_declared, name, *_joined(writes), fields)
+        except Refused as refusal:
+            if missing_format(Dicts.write_declared, refusal) is None:
+                raise
+        self._older_format_until = time.monotonic() + _FORMAT_RECHECK_S
+        return [REJECTED] * len(writes)
 
     async def _swap(self, at: At, swaps: list[Swap]) -> list[int]:
         """One conflict rejects the whole command. The batcher then sends the swaps one by one."""
@@ -105,6 +128,13 @@ class DictCalls:
         versions = {key: version for swap in swaps for key, version in swap.versions.items()}
         ttls = {key: ttl for swap in swaps for key, ttl in swap.write.ttls.items()}
         return [await self.part.within(at[1]).call(Dicts.write, at[0], values, versions, ttls)] * len(swaps)
+
+
+def _joined(writes: list[Write]) -> tuple[dict[str, bytes | None], list[int], dict[str, float]]:
+    """Returns the values of all writes, the number that each one has, and their TTLs."""
+    values = {key: data for write in writes for key, data in write.values.items()}
+    ttls = {key: ttl for write in writes for key, ttl in write.ttls.items()}
+    return values, [len(write.values) for write in writes], ttls
 
 
 async def back_off(previous_attempts: int) -> None:
@@ -181,6 +211,11 @@ class StoredDict[V = Any]:
 
     async def _store_records(self, values: dict[str, bytes], ttls: dict[str, float]) -> int:
         self._check_count(len(values))
+        fields = self.codec.declared_fields
+        if fields is not None and all(map(is_small, values.values())):  # the stored values are probably similar
+            version = await self._calls.write_declared((self._name, self._limit), Write(dict(values), ttls), fields)
+            if version is not None:
+                return version
         return await self._swap_records(values, ttls) or await self.write(dict(values), {}, ttls)
 
     async def _swap_records(

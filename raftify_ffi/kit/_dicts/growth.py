@@ -28,6 +28,12 @@ def write_growth(name: str, values: dict[str, bytes | None], _: object, ttls: di
     return entries and entries + _NAMES_PER_DICT * text_size(name) + sum(fresh_ttl_size(name, key) for key in ttls)
 
 
+def declared_write_growth(
+    name: str, values: dict[str, bytes | None], sizes: list[int], ttls: dict[str, float], _: bytes
+) -> int:
+    return write_growth(name, values, sizes, ttls)
+
+
 def replacement_growth(name: str, key: str, data: bytes, ttl: float | None) -> int:
     return write_growth(name, {key: data}, None, {}) + touch_growth(name, key, ttl)
 

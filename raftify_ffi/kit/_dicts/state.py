@@ -14,7 +14,7 @@ retains their changes, `caches.py` evicts them, and `windows.py` has the algorit
 import math
 import time
 from collections.abc import Iterable, Iterator
-from itertools import accumulate, islice, repeat
+from itertools import accumulate, compress, islice, repeat
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
@@ -27,16 +27,17 @@ from ..._classes.definition.costs import collect_result, costs, reserve_result
 from ..._classes.definition.format_markers import Added, Derived, added_in, internal_in
 from ..._classes.definition.signature import wrong_call
 from ..._context.moment import RUNNING, Moment
-from ..._formats import CHANGE_VERSION_FORMAT, INLINE_TTL_FORMAT, PARTIAL_WRITE_FORMAT
+from ..._formats import CHANGE_VERSION_FORMAT, DECLARED_WRITE_FORMAT, INLINE_TTL_FORMAT, PARTIAL_WRITE_FORMAT
 from ..._old_data.format_1_messages import message_in
 from .._common.declaration import kit_part
+from .._common.declared_fields import DeclaredFields, decode_fields
 from .._common.lengths import MAX_KEY_CHARS, MAX_NAME_CHARS, check_length, check_name
 from .._common.rows import pair, unpair
 from .._common.steps import KEY_STEP_BYTES, max_step_chars
 from .._common.values import Seconds
 from . import history
 from .caches import CACHE_ALARM_PREFIX, CacheInfo, Caches
-from .growth import replacement_growth, touch_growth, write_growth
+from .growth import declared_write_growth, replacement_growth, touch_growth, write_growth
 from .history import MAX_REPLY_BYTES, Change, Changes, Recorder
 from .items import QUOTED_CHARS, Item, Items, describe_key, incremented
 from .windows import exceeds_sliding_window, moving_window_hit
@@ -47,6 +48,8 @@ MAX_PAGE_KEYS: Final = 10_000
 _MAX_CLEARED_KEYS: Final = 1000
 #: A write that would report more prefixes than this reports a change of all of them instead.
 _MAX_REPORTED_PREFIXES: Final = 20_000
+#: The most stored bytes that `write_declared` decodes.
+_MAX_INSPECTED_BYTES: Final = 1 << 19
 #: The result of `write_each` for a write that a subclass has rejected.
 REJECTED: Final = -1
 
@@ -221,6 +224,56 @@ class Dicts(Timed):
             0 if size == 1 and is_absent[end - 1] and one != REJECTED else one
             for one, size, end in zip(versions, sizes, accumulate(sizes))
         ]
+
+    def _replaces_with_less(
+        self, name: str, values: dict[str, bytes | None], sizes: list[int], ttls: dict[str, Seconds], fields: bytes
+    ) -> bool:
+        return len(sizes) == 1 and self._adds_nothing(name, values, {}, ttls)
+
+    @added_in(DECLARED_WRITE_FORMAT)
+    @costs(value_copies=2, step_bytes=KEY_STEP_BYTES, growth=declared_write_growth)
+    @command(frees_space=_replaces_with_less)
+    def write_declared(
+        self,
+        name: str,
+        values: dict[str, bytes | None],
+        sizes: list[Annotated[int, Meta(ge=0)]],
+        ttls: dict[str, Seconds],
+        fields: bytes,
+    ) -> list[int]:
+        """Like `write_each`, but a write is also `REJECTED` unless the values that it replaces certainly have only the
+        declared `fields`.
+        """
+        declared = decode_fields(fields)
+        if sum(sizes) != len(values) or declared is None:
+            raise wrong_call(
+                "the sizes must add up to the number of values, and the fields must be a valid description"
+            )
+
+        covered = self._covered_keys(name, values, declared)
+        left = iter(values)
+        writes = [list(islice(left, size)) for size in sizes]
+        are_accepted = [covered.issuperset(keys) for keys in writes]
+        accepted = list(compress(writes, are_accepted))
+        if not accepted:
+            return [REJECTED] * len(sizes)
+
+        values = {key: values[key] for keys in accepted for key in keys}
+        ttls = {key: ttl for key, ttl in ttls.items() if key in values}
+        versions = iter(self.write_each(name, values, list(map(len, accepted)), ttls))
+        return [next(versions) if is_accepted else REJECTED for is_accepted in are_accepted]
+
+    def _covered_keys(self, name: str, keys: Iterable[str], declared: DeclaredFields) -> set[str]:
+        """Returns the keys that are absent, or have only these fields. It stops once it has read enough for one command."""
+        covered, bytes_left = set(), _MAX_INSPECTED_BYTES
+        for key in keys:
+            item = self.items.get(name, key)
+            bytes_left -= 0 if item is None else len(item.data)
+            if bytes_left < 0:
+                break
+            if item is None or declared.cover(item.data):
+                covered.add(key)
+        return covered
 
     def _write_each(
         self, name: str, values: dict[str, bytes | None], sizes: list[int], ttls: dict[str, Seconds]

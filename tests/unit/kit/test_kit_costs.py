@@ -188,6 +188,7 @@ CASES = [
         large_values,
         (Dicts.write, "d", {"k": LIST, "k\t": None}, {}, {}),
         (Dicts.write_each, "d", {"k": None, "k\t": b""}, [1, 1], {}),
+        (Dicts.write_declared, "d", {"k": b"", "new": LIST}, [1, 1], {}, b"\x91\x80"),
         (Dicts.increment_key, "d", "k", 1, None, True),
         (Dicts.touch_key, "d", "k", 5.0),
         (Dicts.replace_key, "d", "k", LIST, None),

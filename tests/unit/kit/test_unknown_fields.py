@@ -9,7 +9,10 @@ import msgspec
 import pytest
 
 from raftify_ffi import Refused, kit
+from raftify_ffi._machine import base as machine
+from raftify_ffi.kit._common.part import PartProxy
 from raftify_ffi.kit._common.typed import value_codec
+from raftify_ffi.kit._dicts.state import REJECTED
 from support.polling import TIMEOUT
 
 T = TypeVar("T")
@@ -159,6 +162,47 @@ def test_each_record_of_a_list_keeps_its_own_fields_through_random_edits(seed):
         assert overwritten(list[User], stored, [User(one["visits"]) for one in model]) == model
 
 
+@pytest.mark.parametrize("case", [*KEPT.values(), *AMBIGUOUS.values()], ids=[*KEPT, *AMBIGUOUS])
+def test_a_command_replaces_a_value_unread_only_if_it_has_no_unknown_fields(case):
+    annotation, stored, value, *_ = case
+    codec = value_codec("dict()", annotation)
+    if codec.declared_fields is None:
+        return
+
+    old, new = msgspec.msgpack.encode(stored), codec.encode("key", value)
+    dicts = kit.Dicts()
+    dicts.write("d", {"old": old, "new": new}, {}, {})
+    values = dict.fromkeys(["old", "new", "absent"], new)
+    of_old, *of_others = dicts.write_declared("d", values, [1, 1, 1], {}, codec.declared_fields)
+
+    assert REJECTED not in of_others
+    assert of_old == REJECTED or codec.merge("key", old, new) == new
+    assert dicts.data("d", "old") == (old if of_old == REJECTED else new)
+
+
+@pytest.mark.parametrize("stored", [b"\xc1", b"\x91" * 10_000 + b"\0", msgspec.msgpack.encode("x" * 20_000)], ids=len)
+def test_a_value_that_a_command_must_not_decode_rejects_its_whole_write(stored):
+    dicts, fields = kit.Dicts(), value_codec("dict()", User).declared_fields
+    dicts.write("d", {"a": stored}, {}, {})
+
+    first, second = dicts.write_declared("d", dict.fromkeys("bac", b"\x80"), [2, 1], {"b": 5.0}, fields)
+    assert (first, second > 0) == (REJECTED, True)
+    assert [dicts.data("d", key) for key in "abc"] == [stored, None, b"\x80"]
+    with pytest.raises(Refused, match="valid description"):
+        dicts.write_declared("d", {}, [], {}, stored)
+
+
+@dataclass
+class Tree:
+    left: Tree | None
+    right: Tree | None
+
+
+@pytest.mark.parametrize("annotation", [Tree, Cat | Dog, Row, Pair, tuple[int, User], list[int]], ids=str)
+def test_some_types_are_always_read_first(annotation):
+    assert value_codec("dict()", annotation).declared_fields is None
+
+
 # ---- on a real node
 
 
@@ -172,6 +216,26 @@ async def shared(cluster):
     async with kit.connect(cluster.addrs[1]) as shared:
         await shared.dict("users", NewUser).set("ann", NewUser(0, is_banned=True))
         yield shared.within(TIMEOUT)
+
+
+@pytest.mark.parametrize(("format", "reads"), [(9, 3), (10, 0)])
+async def test_setting_a_record_reads_nothing_from_format_10_on(raft_cluster, monkeypatch, format, reads):
+    monkeypatch.setattr(machine, "NEWEST_FORMAT", format)
+    cluster, sent = await raft_cluster(kit.SharedState, nodes=1), []
+    send = PartProxy.call_in_active_format
+
+    def note(part, method, *arguments):
+        sent.append(method.__name__)
+        return send(part, method, *arguments)
+
+    monkeypatch.setattr(PartProxy, "call_in_active_format", note)
+    async with kit.connect(cluster.addrs[1]) as shared:
+        teams = shared.within(TIMEOUT).dict("teams", Team)
+        for size in (2, 0, 1):
+            version = await teams.set("red", Team([User(0)] * size), ttl="1h")
+        assert sent.count("get") == reads
+        assert await teams.entry("red") == (Team([User(0)]), version)
+        assert await teams.ttl("red") <= 3600
 
 
 async def test_every_write_of_a_dict_keeps_a_newer_field(shared):
