@@ -45,7 +45,7 @@ class Bounds(NamedTuple):
                 yield equal, end_of_prefix(equal + ENCODED_NONE)
 
     def _compared(self, bound: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
-        """Yields each scalar that the prefix does not repeat, after those that an entry must equal to be compared with it."""
+        """Yields each scalar of a bound with the scalars before it, unless the prefix has them all."""
         equal = b""
         for scalar in bound:
             if not self.prefix.startswith(equal + scalar):

@@ -33,6 +33,8 @@ class Rule:
         own_type = pydantic_type_of(cls)
         #: Whether it runs Python code that takes longer than decoding a row.
         self.is_slow = own_type is not None and own_type.__name__ == "EmailStr"
+        #: pydantic accepts any instance of a URL's class, and checks `UrlConstraints` only for text.
+        self._is_url = own_type is not None and hasattr(own_type, "scheme")
 
         base = own_type or (cls if cls in _SCALARS else Any)
         self._validator = _validator(place, base, declared, regex_engine)
@@ -45,7 +47,7 @@ class Rule:
 
     def problem(self, value: Any) -> str | None:
         """The text does not quote the value, which may be a secret."""
-        problem = _problem(self._validator, value)
+        problem = _problem(self._validator, str(value) if self._is_url else value)
         if problem is not None and self._any_case_validator is not None:
             return problem if _problem(self._any_case_validator, value) else None
         if problem is None and self._strips and isinstance(value, str):

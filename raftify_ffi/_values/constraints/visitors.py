@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
-from ..._util.models import generic_origin, is_model
+from ..._util.models import EXTRA_FIELD, generic_origin, is_model
 from ..types.defaults import constant_default, equals_default
 from ..types.json_type import JsonType
 from ..types.model_fields import VALIDATED_TYPES, model_fields
@@ -188,7 +188,8 @@ def _model(cls: Any, scope: Scope) -> Visitor | None:
 def _record(cls: type[Any], fields: list[_Field], place: Place) -> Visitor | None:
     visitors = []
     for name, annotation, default, factory in fields:
-        visitor = visitor_for(annotation, place._replace(name=f"{cls.__name__}.{name}"))
+        config = {} if name == EXTRA_FIELD else place.config  # it does not limit the names of extra attributes
+        visitor = visitor_for(annotation, place._replace(name=f"{cls.__name__}.{name}", config=config))
         get = operator.methodcaller("get", name, NODEFAULT) if issubclass(cls, dict) else operator.attrgetter(name)
         visitors.append(part_of(get, visitor, default, factory))
     return all_of(visitors)

@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Literal, NamedTuple, NewType, NotRequired, TypedDict
+from unittest.mock import patch
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import annotated_types
 import msgspec
@@ -15,6 +17,7 @@ import pytest
 from pydantic import (
     UUID4,
     AfterValidator,
+    AnyUrl,
     AwareDatetime,
     BaseModel,
     ConfigDict,
@@ -22,8 +25,11 @@ from pydantic import (
     Field,
     FiniteFloat,
     FutureDate,
+    HttpUrl,
     PositiveInt,
+    SecretStr,
     StringConstraints,
+    UrlConstraints,
     create_model,
     field_validator,
     model_validator,
@@ -31,7 +37,7 @@ from pydantic import (
 
 from raftify_ffi import ApplyError, Datastore, InvalidArgument, Refused, Table, command, query
 from raftify_ffi._classes.definition.replicated import signature_of
-from raftify_ffi._util.canonical import encode, ordered
+from raftify_ffi._values.constraints.check import ConstraintCheck
 from support.replicated.datastores import Pair
 
 
@@ -54,9 +60,10 @@ def in_command(state, body):
     return state.raft._bound(lambda _: body(), state)()
 
 
-def unchecked_call(method, value):
+def unchecked_call(pair, method, value):
     """Returns what a caller in another language may send."""
-    return encode(ordered(["Shop", 1, method, {"value": value}], offsets=True, models=True))
+    with patch.object(ConstraintCheck, "problem", return_value=None):
+        return pair.encode(method, value)
 
 
 def model_of(annotation, value, config=None):
@@ -70,12 +77,12 @@ def assert_checked(annotation, valid, invalid):
     pair.call(shop.take, valid)
     in_command(state, lambda: state.rows.update({1: valid}))
 
-    with pytest.raises(InvalidArgument):
+    with pytest.raises(InvalidArgument, match="is invalid: "):
         signature_of(shop.take).write((invalid,), {})
-    (verdict,) = pair.prepare(unchecked_call("take", invalid))
-    assert verdict.cause.code == "raftify.wrong_call"
-    with pytest.raises(Refused):
-        pair.follower.query(unchecked_call("ask", invalid))
+    (verdict,) = pair.prepare(unchecked_call(pair, shop.take, invalid))
+    assert verdict.cause.code == "raftify.wrong_call" and "is invalid: " in verdict.text
+    with pytest.raises(Refused, match="is invalid: "):
+        pair.follower.query(unchecked_call(pair, shop.ask, invalid))
     with pytest.raises(TypeError, match="is invalid: "):
         in_command(state, lambda: state.rows.update({1: invalid}))
     assert state.rows[1] == valid
@@ -83,6 +90,27 @@ def assert_checked(annotation, valid, invalid):
 
 type Positive = PositiveInt
 Cents = NewType("Cents", PositiveInt)
+
+NOON = datetime(2027, 1, 1, 12, tzinfo=ZoneInfo("Europe/Paris"))
+
+
+class WorkEmail(EmailStr):
+    @classmethod
+    def _validate(cls, value):
+        raise AssertionError("this validator belongs to the application")
+
+
+class Cat(BaseModel):
+    age: PositiveInt
+
+
+class Dog(BaseModel):
+    age: int
+
+
+class Open(BaseModel, extra="allow", str_max_length=1):
+    __pydantic_extra__: dict[str, PositiveInt]
+
 
 #: A type, a valid value and an invalid one.
 CASES = [
@@ -110,8 +138,16 @@ CASES = [
     (tuple[str, PositiveInt], ("a", 1), ("a", 0)),
     (dict[PositiveInt, int], {1: 0}, {0: 1}),
     (dict[int, PositiveInt], {0: 1}, {1: 0}),
+    (frozendict[int, PositiveInt], frozendict({0: 1}), frozendict({1: 0})),
+    (Annotated[datetime, Field(gt=NOON)], NOON.replace(hour=13), NOON),
+    (Annotated[SecretStr, Field(min_length=3)], SecretStr("abc"), SecretStr("ab")),
+    (Annotated[HttpUrl, Field(max_length=12)], HttpUrl("http://a.b"), HttpUrl("http://a.b/long")),
+    (Annotated[AnyUrl, UrlConstraints(allowed_schemes=["s3"])], AnyUrl("s3://a"), AnyUrl("ftp://a")),
+    (Cat | Dog, Dog(age=0), Cat.model_construct(age=0)),
+    (Open, Open(size=1), Open.model_construct(size=0)),
 ]
 CASES_IN_MODELS = [
+    (WorkEmail, "ann@example.org", "ann"),
     (EmailStr, "ann@example.org", "ann"),
     (EmailStr | Literal[""], "", "ann"),
     (AwareDatetime, datetime(2027, 1, 1, tzinfo=UTC), datetime(2027, 1, 1)),
@@ -316,6 +352,12 @@ async def test_a_changed_value_must_meet_the_constraints(run):
     ]:
         with pytest.raises(ApplyError, match=f"`{place}` is invalid"):
             run(code)
+
+
+def test_one_secret_that_breaks_a_constraint_does_not_excuse_another():
+    check = ConstraintCheck.of("key", Annotated[SecretStr, Field(min_length=3)])
+    assert check.new_problem(SecretStr("a"), lambda: SecretStr("a")) is None
+    assert check.new_problem(SecretStr("b"), lambda: SecretStr("a"))
 
 
 async def test_a_release_that_lacks_a_field_checks_its_own_constraints():

@@ -21,7 +21,7 @@ class MatchedArguments:
         info = seen.DataclassType(object, fields)
         self._slow_patterns = PatternCheck(info, slow_patterns_in(info))
 
-        #: This one matches all patterns with `re`, and the other one only those that are not slow.
+        #: `_backtracking` matches every pattern with `re`. `_codec` skips the slow patterns.
         self._backtracking = self._codec = ArgumentCodec(signature, kinds)
         if self._slow_patterns:
             self._codec = ArgumentCodec(signature, {name: _without_slow_patterns(one) for name, one in kinds.items()})
