@@ -352,7 +352,8 @@ class Signature:
 
     def check_before_log(self, data: bytes | msgspec.Raw) -> None:
         """Raises `Refused` if the arguments are invalid, or break a pattern."""
-        self.test(lambda *arguments, **named: True, BEFORE_LOG, data)
+        zoned = _zoned_arguments(data)
+        self._read_arguments(BEFORE_LOG, data if zoned is None else zoned, zoned is not None)
 
     def ask(
         self, state: object, data: bytes | memoryview | msgspec.Raw, ended: Callable[[], None] | None = None

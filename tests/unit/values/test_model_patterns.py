@@ -4,7 +4,9 @@ import json
 import random
 import re
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Annotated
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -123,6 +125,18 @@ def test_from_format_10_only_the_leader_checks_a_command(pattern, valid, invalid
     assert verdict_on(replica, invalid).code == "raftify.wrong_call"
     assert verdict_on(replica, invalid, format=9) == call_with(invalid)
     put(replica, invalid)  # another leader's pydantic may have accepted it
+
+
+def test_the_leader_checks_a_call_that_has_time_zones():
+    holder = holder_of(tuple[Signup, datetime])
+    replica, noon = Replica(holder, format=10), datetime(2027, 1, 1, 12, tzinfo=ZoneInfo("Europe/Paris"))
+    valid = replica.machine.interface.beginning("put") + signature_of(holder.put).write(
+        ((Signup(name="ann"), noon),), {}
+    )
+
+    proposals = [Proposal(call, None) for call in (valid, valid.replace(b"ann", b"an!"))]
+    verdicts = replica.machine.judge(PrepareBatch(proposals, 0.0, 1, 10, False, 0, lambda: None), lambda _: False)
+    assert verdicts[0] == valid and "should match pattern" in str(verdicts[1])
 
 
 def test_a_class_without_patterns_needs_no_verdicts():
