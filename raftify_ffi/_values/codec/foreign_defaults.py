@@ -26,7 +26,7 @@ def with_foreign_defaults(info: seen.Type, decoder_for: Callable[[seen.Type], De
     @functools.cache
     def get_fallback() -> Decode | None:
         widened = _widened(info)
-        return widened and decoder_for(widened)
+        return None if widened is None else decoder_for(widened)
 
     def decode_with_fallback(data: Any) -> Any:
         try:
@@ -45,7 +45,7 @@ def _widened(info: seen.Type) -> seen.Type | None:
     widened = copy.deepcopy(info)
     fields = list(filter(_has_foreign_default, _model_fields_in(widened)))
     for field in fields:
-        field.type = LoadedType(Any, _loader(field.name, field.type, _default_of(field)))  # type: ignore[arg-type]
+        field.type = LoadedType(Any, _loader(field.name, field.type, _default_of(field)))
     return widened if fields else None
 
 

@@ -180,5 +180,6 @@ CASES = [
     (Mount, {"source": Path("a"), "when": MEETING}),
     (Job, Job(Mode.SAFE, Kind.CAT, 1.0)),
     (frozendict[str, int], frozendict(b=1, a=2)),
+    (frozendict[int, tuple[datetime, frozenset[str]]], frozendict({1: (MEETING, frozenset("abcdef"))})),
     (list[frozendict[str, Cat]], [frozendict(a=Cat())]),
 ]

@@ -9,7 +9,8 @@ import random
 from collections.abc import Callable
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any, Literal, NamedTuple, TypedDict
+from pathlib import Path, PurePosixPath
+from typing import Any, Literal, NamedTuple, NewType, ReadOnly, TypeAliasType, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -17,6 +18,7 @@ import msgspec
 import pydantic
 import pytz
 from dateutil import tz
+from pydantic import AnyUrl, HttpUrl, SecretBytes, SecretStr
 
 from raftify_ffi import Json
 
@@ -70,6 +72,11 @@ class Colour(enum.StrEnum):
 
 class Side(enum.Enum):
     RIGHT = "r"
+
+
+class Access(enum.IntFlag):
+    READ = 1
+    WRITE = 2
 
 
 class Position(NamedTuple):
@@ -162,11 +169,18 @@ LEAVES = [
     choice(Plan, *Plan, doubtful=[Role.GUEST, True]),
     choice(Colour, *Colour, doubtful=[Side.RIGHT]),
     choice(Literal["a", 1], "a", 1, doubtful=["b", True]),
+    choice(Literal[Colour.RED, Role.GUEST], Colour.RED, Role.GUEST, doubtful=[Colour.GREEN, Side.RIGHT, Plan.PAID]),
+    choice(Access, Access(0), Access.READ | Access.WRITE, Access(8), doubtful=[Role.ADMIN, None]),
+    choice(Path, Path(), Path("/a/é"), doubtful=[PurePosixPath("a"), Path("\udcff"), SecretStr("a")]),
+    choice(HttpUrl, HttpUrl("https://é.example/a b"), doubtful=[AnyUrl("https://a.example"), "ftp://a"]),
+    choice(SecretStr, SecretStr(""), SecretStr("é"), doubtful=[SecretBytes(b"a"), SecretStr(1)], is_key=False),
+    choice(SecretBytes, SecretBytes(b"\xff"), doubtful=[SecretStr("a")], is_key=False),
     choice(Position, Position(48.8, 2.3), doubtful=[Size(1.0, 2.0)]),
     *[Sample(datetime, make_datetime, is_key=True)] * 4,
     *[Sample(time, make_time, is_key=True)] * 2,
     Sample(Json, make_json),
     Sample(Any, make_json),
+    Sample(object, make_json),
 ]
 
 
@@ -205,6 +219,19 @@ def mapping(inner: Inner):
     return Sample(dict[key.annotation, item.annotation], make)
 
 
+def frozen_mapping(inner: Inner):
+    mutable = mapping(inner)
+    return Sample(frozendict[mutable.annotation.__args__], lambda draw: frozendict(mutable.make(draw)))
+
+
+def named(define):
+    def wrap(inner: Inner):
+        item = inner()
+        return item._replace(annotation=define("Name", item.annotation))
+
+    return wrap
+
+
 def record(define, create=lambda cls, fields: cls(**fields)):
     """`define` returns a class with these annotations."""
 
@@ -224,8 +251,36 @@ def struct_with(**options):
     return record(lambda fields: msgspec.defstruct("Record", fields.items(), **options))
 
 
-def model_with(fields):
-    return pydantic.create_model("Record", __config__={"arbitrary_types_allowed": True}, **fields)
+def model_with(fields, name="Record", **options):
+    return pydantic.create_model(name, __config__={"arbitrary_types_allowed": True, **options}, **fields)
+
+
+def open_model(inner: Inner):
+    item = inner()
+    cls = model_with({"first": item.annotation}, extra="allow")
+
+    def make(draw):
+        model = cls.model_construct(first=item.make(draw))
+        for name in draw.sample("ab", draw.randrange(3)):
+            setattr(model, name, make_json(draw))
+        return model
+
+    return Sample(cls, make)
+
+
+def union_of_models(*, has_literal):
+    def wrap(inner: Inner):
+        items = {"Cat": inner(), "Dog": inner()}
+        kinds = {name: {"kind": (Literal[name], name)} if has_literal else {} for name in items}
+        models = {name: model_with({"first": item.annotation, **kinds[name]}, name) for name, item in items.items()}
+
+        def make(draw):
+            name = draw.choice(list(items))
+            return models[name].model_construct(first=items[name].make(draw))
+
+        return Sample(models["Cat"] | models["Dog"], make)
+
+    return wrap
 
 
 WRAPPERS = [
@@ -233,6 +288,9 @@ WRAPPERS = [
     pair,
     mapping,
     mapping,
+    frozen_mapping,
+    named(TypeAliasType),
+    named(NewType),
     *map(collection, (list, tuple, set, frozenset)),
     dataclass_with(),
     dataclass_with(frozen=True, slots=True),
@@ -241,7 +299,11 @@ WRAPPERS = [
     struct_with(array_like=True, tag=True),
     record(lambda fields: NamedTuple("Record", fields.items())),
     record(lambda fields: TypedDict("Record", fields)),
+    record(lambda fields: TypedDict("Record", {name: ReadOnly[one] for name, one in fields.items()})),
     record(model_with, lambda cls, fields: cls.model_construct(**fields)),
+    open_model,
+    union_of_models(has_literal=True),
+    union_of_models(has_literal=False),
 ]
 
 
@@ -267,6 +329,8 @@ def described(value):
         return cls, sorted(map(repr, map(described, value)))
     if isinstance(value, (list, tuple)):
         return cls, list(map(described, value))
+    if isinstance(value, (SecretStr, SecretBytes)):
+        return cls, value.get_secret_value()
     if isinstance(value, pydantic.BaseModel):
         return cls, sorted(value.model_fields_set), sorted((name, described(item)) for name, item in value)
     if isinstance(value, msgspec.Struct):

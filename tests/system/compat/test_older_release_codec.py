@@ -13,6 +13,7 @@ from support.running.processes import run_command
 
 #: msgspec quotes a type that it rejects with its module, which may move.
 PRIVATE_MODULE = re.compile(r"raftify_ffi\._[a-z_.]+")
+AMBIGUOUS_UNION = "Type unions may not contain more than one"
 TYPES_PER_SEED = 50
 TIMEOUT = 300
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(2 * TIMEOUT)]
@@ -25,10 +26,32 @@ def outcomes(variables: dict[str, str], arguments: tuple[str, ...]) -> list[str]
     return result.stdout.splitlines()
 
 
+def without_unions_of_enums(current: list[str], older: list[str]) -> tuple[list[str], list[str]]:
+    """Leaves out the unions of an enum with another enum or a `Literal`, which only this release accepts."""
+    rejected = {type_name(line) for line in older if "\tdefine\terror" in line and AMBIGUOUS_UNION in line}
+    added = rejected & {type_name(line) for line in current if "\tdefine\tok" in line}
+    return without_types(current, added), without_types(older, added)
+
+
+def type_name(line: str) -> str:
+    """It is empty for a line of the log."""
+    return re.split(r"[,\t]", line)[0]
+
+
+def without_types(lines: list[str], names: set[str]) -> list[str]:
+    kept, name = [], ""
+    for line in lines:
+        name = type_name(line) or name
+        if name not in names:
+            kept.append(line)
+    return kept
+
+
 def compare_releases(*arguments: str) -> Counter[tuple[str, ...]]:
     """Returns how often each step has succeeded and failed."""
     older = outcomes(older_environment(), arguments)
     current = outcomes(environment(), arguments)
+    current, older = without_unions_of_enums(current, older)
     for line, expected in zip(current, older, strict=True):
         assert PRIVATE_MODULE.sub("", line) == PRIVATE_MODULE.sub("", expected)
 

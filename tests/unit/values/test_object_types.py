@@ -121,6 +121,7 @@ def test_the_cli_passes_a_value_and_shows_a_result_that_it_accepts_again(annotat
         (tuple[str, Path], (SecretStr(PASSWORD), Path()), "SecretStr, which would be restored as a different type"),
         (Path, SecretStr(PASSWORD), "SecretStr, which would be restored as a different type"),
         (SecretStr, SecretStr(7), "Expected `str`"),
+        (Event, Event(tags={"a"}), "Json cannot hold set"),
         (Mode, 4, "invalid value 4"),
         (Literal[Kind.CAT], Kind.DOG, "Invalid enum value"),
         (Saved | Draft, create_model("Other", __base__=Draft)(name="a"), "__model__"),

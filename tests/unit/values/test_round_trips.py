@@ -12,6 +12,8 @@ from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
 from support.replicated.round_trips import LEAVES, Draw, described, generated_type
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*using the `ReadOnly` qualifier")
+
 TYPES_PER_SEED = 10
 VALUES_PER_TYPE = 8
 REJECTED = object()
