@@ -282,17 +282,17 @@ class Signature:
         """Runs the method on a node and returns its encoded result. `ended` is called after the method returns and
         before the result is encoded.
         """
-        answer = self._answer
+        answer, zoned = self._answer, None
         if self._answer_with_zones is not None and (zoned := _zoned_arguments(data)) is not None:
-            answer, arguments = self._answer_with_zones, self._read_arguments(state, zoned, True)
-        else:
-            try:
-                arguments = self._read_arguments(state, data, False)
-            except Refused:
-                # Only the few calls with zones pay for the mark. The caller's release may also have a time in its result.
-                if (zoned := _zoned_arguments(data)) is None:
-                    raise
-                arguments = self._read_arguments(state, zoned, True)
+            answer = self._answer_with_zones
+
+        try:
+            arguments = self._read_arguments(state, zoned or data, False)
+        except Refused:
+            # Only the calls that have zones pay for them. The caller's release may also expect a time in the result.
+            if (zoned := zoned or _zoned_arguments(data)) is None:
+                raise
+            arguments = self._read_arguments(state, zoned, True)
 
         if named := self._arguments.keyword_only:
             split = len(arguments) - len(named)

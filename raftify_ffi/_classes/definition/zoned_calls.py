@@ -14,8 +14,9 @@ from ..._model.call_format import ZONES_ENTRY, map_header, read_call, split_expe
 from ..._values.codec.validation import contents
 from ..._values.codec.zones import PLAIN_OFFSETS, MissingZone, decode_if_zoned, without_zones
 
-#: The header of each map of arguments, by the start of the same map with the entry.
-_PLAIN_HEADERS: Final = {map_header(size + 1) + ZONES_ENTRY: map_header(size) for size in range(15)}
+#: How a map starts with the entry, by its header without the entry if that is one byte, and the reverse.
+_MARKED_STARTS: Final = {map_header(size)[0]: map_header(size + 1) + ZONES_ENTRY for size in range(16)}
+_PLAIN_HEADERS: Final = {start: bytes([header]) for header, start in _MARKED_STARTS.items()}
 _SHORT_START: Final = 1 + len(ZONES_ENTRY)
 _LONG_START: Final = 3 + len(ZONES_ENTRY)
 #: The first byte of a map with a header of three bytes.
@@ -24,12 +25,11 @@ _LONG_MAP: Final = 0xDE
 
 def marked(arguments: bytes) -> bytes:
     """Adds the entry to encoded arguments, unless they have it."""
-    first = arguments[0]
-    if first == _LONG_MAP:
-        size, rest = int.from_bytes(arguments[1:3]), arguments[3:]
+    if (start := _MARKED_STARTS.get(arguments[0])) is not None:
+        rest = arguments[1:]
     else:
-        size, rest = first & 0xF, arguments[1:]
-    return arguments if rest.startswith(ZONES_ENTRY) else map_header(size + 1) + ZONES_ENTRY + rest
+        start, rest = map_header(int.from_bytes(arguments[1:3]) + 1) + ZONES_ENTRY, arguments[3:]
+    return arguments if rest.startswith(ZONES_ENTRY) else start + rest
 
 
 def unmarked(arguments: bytes | memoryview | msgspec.Raw) -> bytes | None:

@@ -6,11 +6,10 @@ import typing
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from msgspec import NODEFAULT, UNSET, DecodeError
+from msgspec import NODEFAULT, UNSET, DecodeError, msgpack
 from msgspec import inspect as seen
 
 from ..._util.models import MODEL_KEY, UNSET_KEY
-from ..._values.codec.zones import decode_with_zones
 from ..._values.types.added_values import selected, types_within
 from ..._values.types.additions import Path
 from ..._values.types.type_info import ModelType, type_info
@@ -84,7 +83,7 @@ def check_no_defaults(signature: Signature, answer: bytes, *, is_outdated: bool)
     if not records or signature.is_complete_result(answer):
         return
 
-    plain = decode_with_zones(answer)
+    plain = msgpack.decode(answer, ext_hook=lambda _, zoned: bytes(zoned))  # an `Ext` cannot be a key
     for record in records:
         for found, _ in selected(plain, record.path):
             is_incomplete = isinstance(found, dict) and not record.expected <= found.keys()

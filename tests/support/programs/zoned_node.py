@@ -70,7 +70,7 @@ class ShopV1(Datastore, name="Shop"):
         self.sales += 1
 
 
-class Shop(Datastore, version=2, before=ShopV1):
+class Shop(Datastore, version=2, before=ShopV1, activate="auto"):
     sales: int = 0
     accounts: Table[Role, Account]
     opened: datetime = datetime.min
@@ -78,6 +78,7 @@ class Shop(Datastore, version=2, before=ShopV1):
     def upgrade(self, old: ShopV1) -> None:
         print("upgrading", flush=True)
         details = {"id": UUID(int=7), "tags": ("a", "b")}
+        self.accounts = Table()
         self.accounts[Plan.FREE] = Account(Plan.FREE, details, frozendict(opens=MEETING), REPEATED_HOUR)
         self.opened = REPEATED_HOUR
 
