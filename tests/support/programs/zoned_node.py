@@ -82,6 +82,10 @@ class Shop(Datastore, version=2, before=ShopV1, activate="auto"):
         self.accounts[Plan.FREE] = Account(Plan.FREE, details, frozendict(opens=MEETING), REPEATED_HOUR)
         self.opened = REPEATED_HOUR
 
+    @command
+    def sell(self) -> None:
+        self.sales += 1
+
     @query
     def contents(self) -> str:
         return repr((self.sales, dict(self.accounts), self.opened))

@@ -78,10 +78,15 @@ def test_an_upgrade_of_format_9_has_the_same_outcome_on_both_releases_and_from_a
         contents = client.call(Shop.contents)
         assert "Role.ADMIN" in contents and "['a', 'b']" in contents and "fold" not in contents
         assert client.verify(timeout=TIMEOUT).differences == ()
+
+        # The archiver takes another base backup, so the restore must end before that.
+        upgraded = str(cluster.leader().status().applied_index)
+        client.call(Shop.sell)
         succeed(tmp_path, *archive)
 
-    restored = ProcessCluster(tmp_path / "restored", current("Shop"), nodes=1)
-    succeed(tmp_path, "archive", "restore", "archive", "--peers", peer_list(restored.addrs))
+    restored = ProcessCluster(tmp_path, current("Shop"), nodes=1)
+    peers = peer_list(restored.addrs)
+    succeed(tmp_path, "archive", "restore", "archive", "--to-index", upgraded, "--peers", peers, "--into", "logs")
     with restored, restored.connect() as client:
         assert client.call(Shop.contents) == contents
         assert "upgrading" in restored[1].process.text()

@@ -12,6 +12,9 @@ from msgspec import Meta, Raw, msgpack
 from pydantic import BaseModel, Field, SecretStr
 
 from raftify_ffi import ApplyError, Datastore, InvalidArgument, Json, Replicated, Table, command
+from raftify_ffi._model.store import placed
+from raftify_ffi._new_machine import new_machine
+from support.programs import zoned_node
 from support.replicated.datastores import Pair
 from support.replicated.replica import Replica
 from support.replicated.round_trips import PARIS, Plan, Position, Role, Size
@@ -166,6 +169,23 @@ def test_a_frozendict_keeps_its_zones_from_format_10():
     cls = keeper(Replicated, dict[str, datetime], frozendict(opens=MEETING))
     assert kept(cls, format=9)[1]["opens"].tzinfo is UTC
     assert kept(cls, format=10)[1]["opens"].tzinfo is PARIS
+
+
+async def test_only_an_upgrade_of_format_9_keeps_the_old_rules():
+    async def upgraded(format):
+        machine = new_machine(zoned_node.Shop())
+        first = new_machine(zoned_node.ShopV1()).bootstrap.entry
+        machine.apply(first, placed(1, False, format)(1, 1, 100.0))
+        await machine.upgrade(2, 2, format)
+        return machine.state
+
+    shop = await upgraded(9)
+    account = shop.accounts[zoned_node.Role.ADMIN]
+    assert account.details == {"id": str(UUID(int=7)), "tags": ["a", "b"]}
+    assert (account.hours["opens"].tzinfo, account.joined.fold, shop.opened.fold) == (UTC, 0, 0)
+
+    with pytest.raises(TypeError, match=r"Plan\.FREE"):
+        await upgraded(10)
 
 
 def test_a_value_that_contains_itself_is_rejected():

@@ -9,11 +9,23 @@ import pytest
 from msgspec import Meta, msgpack
 from pydantic import BaseModel
 
-from raftify_ffi import Datastore, RaftServiceClient, RaftTimeout, Refused, Replicated, Since, Table, command, query
+from raftify_ffi import (
+    Datastore,
+    InvalidArgument,
+    RaftServiceClient,
+    RaftTimeout,
+    Refused,
+    Replicated,
+    Since,
+    Table,
+    command,
+    query,
+)
 from raftify_ffi._apply.faults import DOUBTFUL, OUTCOME, classify
 from raftify_ffi._calls.zone_support import ZoneSupport
 from raftify_ffi._classes.definition.replicated import signature_of
 from raftify_ffi._classes.definition.zoned_calls import marked, unmarked
+from raftify_ffi._machine import base
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.programs.zoned_node import MEETING, PARIS, DatastoreCalendar, DeterministicCalendar
@@ -45,6 +57,19 @@ async def test_the_first_calls_of_members_clients_and_watches_keep_zones(calenda
         ):
             async with RaftServiceClient.connect(raft.addr) as client:
                 assert (await use(raft)).tzinfo is (await use(client)).tzinfo is PARIS
+
+
+@pytest.mark.parametrize("calendar", [DatastoreCalendar, DeterministicCalendar])
+async def test_a_cluster_in_format_9_gets_only_offsets(calendar, tmp_path, monkeypatch):
+    monkeypatch.setattr(base, "NEWEST_FORMAT", 9)
+    async with one_node(tmp_path, calendar()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        for caller in (raft, client):
+            booked = await caller.within(TIMEOUT).call(calendar.book, "a", MEETING)
+            watched = await anext(caller.watch(calendar.start_of, "a"))
+            assert booked.tzinfo == watched.tzinfo == timezone(timedelta(hours=1))
+
+            with pytest.raises(InvalidArgument, match="needs library format 10"):
+                await caller.within(TIMEOUT).call(calendar.book, "a", MEETING.replace(year=1027))
 
 
 class Diary(Replicated):
