@@ -101,10 +101,17 @@ def converter(annotation: Any, info: seen.Type) -> Decode:
     return _with_build(_converter_to(stand_in), build)
 
 
-def _converter_to(annotation: Any) -> Decode:
+def builtins_converter(info: seen.Type, builtin_types: tuple[type, ...]) -> Decode:
+    """Reverses `msgspec.to_builtins` with `str_keys`. A model may lack any field that has a default."""
+    stand_in, build = _Planner(is_call=False, calls_factories=True).plan(info)
+    convert = _converter_to(stand_in, builtin_types=builtin_types, str_keys=True)
+    return convert if build is None else _with_build(convert, build)
+
+
+def _converter_to(annotation: Any, **options: Any) -> Decode:
     # `msgspec.convert` analyses any type but a Struct again in each call.
     holder: Any = msgspec.defstruct("Holder", [("value", annotation)], array_like=True)
-    return lambda plain: msgspec.convert((plain,), holder).value
+    return lambda plain: msgspec.convert((plain,), holder, **options).value
 
 
 def _with_build(decode_stand_in: Decode, build: _Build | None) -> Decode:
@@ -128,8 +135,10 @@ class _Plan(NamedTuple):
 
 
 class _Planner:
-    def __init__(self, is_call: bool) -> None:
+    def __init__(self, is_call: bool, calls_factories: bool = False) -> None:
         self._is_call = is_call
+        #: Whether a model may lack a field whose default is not constant.
+        self._calls_factories = calls_factories
         #: The plans of models by the id of their type, because one model may occur in many places.
         self._models: dict[int, _Plan] = {}
 
@@ -228,6 +237,8 @@ class _Planner:
         names = [field.name for field in info.fields]
         stand_ins, nested = self._fields(info)
         optional = [] if self._is_call else [field.name for field in model_fields(cls) if field.has_constant_default]
+        if self._calls_factories:
+            optional = [field.name for field in info.fields if not field.required]
         create, create_with_defaults = model_builder(cls), constructor(cls)
         checks_unset = self._is_call
 

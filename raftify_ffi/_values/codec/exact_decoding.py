@@ -233,14 +233,16 @@ def constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
 @functools.lru_cache(maxsize=1024)
 def _model_constructor(cls: Any) -> Callable[[dict[str, Any]], Any]:
     declared, new_model = model_fields(cls), model_builder(cls)
+    takes_fields = {name for name, one in cls.model_fields.items() if one.default_factory_takes_validated_data}
 
     def create(given: dict[str, Any]) -> Any:
         unset = list(given.get(UNSET_KEY) or ())
-        fields = {}
+        fields: dict[str, Any] = {}
         for field in declared:
             value = given.get(field.name, msgspec.UNSET)
             if value is msgspec.UNSET:  # it was not stored
-                value = field.factory() if callable(field.factory) else copy.deepcopy(field.default)
+                arguments = (fields,) if field.name in takes_fields else ()
+                value = field.factory(*arguments) if callable(field.factory) else copy.deepcopy(field.default)
                 unset.append(field.name)
             fields[field.name] = value
         return new_model(cls, fields, fields.keys() - unset)

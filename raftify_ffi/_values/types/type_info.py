@@ -325,12 +325,18 @@ def recursion_error(cls: type[Any]) -> TypeError:
 
 
 def reject_crashing_unions(annotation: Any) -> None:
-    """For a type that msgspec gets without `type_info`. Unlike that, it accepts recursive records."""
+    """For a type that msgspec gets without `type_info`."""
+    for one in annotations_in(annotation):
+        if typing.get_origin(one) in UNIONS:
+            _reject_crashing_union(one)
+
+
+def annotations_in(annotation: Any) -> Iterator[Any]:
+    """Yields an annotation and those within it, but does not enter models. It accepts recursive records."""
     pending, records = [resolved(annotation)], []
     while pending:
         one = pending.pop()
-        if typing.get_origin(one) in UNIONS:
-            _reject_crashing_union(one)
+        yield one
         if is_record(one) and one not in records:
             records.append(one)
             pending += record_hints(one).types.values()

@@ -15,19 +15,21 @@ import msgspec
 import msgspec.inspect
 
 from ..._errors import InvalidArgument, Refused
+from ..._util.models import MODEL_KEY, generic_origin, is_model, model_tag
 from ..._values.codec.compare import field_names, identical, loss
-from ..._values.types.type_info import reject_crashing_unions
+from ..._values.constraints.check import ConstraintCheck
+from ..._values.types.type_info import annotations_in, reject_crashing_unions
 from .declared_fields import encode_fields
 from .errors import WrongType
-from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_unknown_fields
-from .values import value_of, written
+from .model_form import ModelForm
+from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_sorted_sets, with_unknown_fields
+from .values import BINARY_TYPES, value_of, written
 
-_BINARY_TYPES: Final = (bytes, bytearray)
 #: By the class that a value is read back as: the classes that it may be written as. Type checkers accept these for
 #: `float`, `bytes`, `Sequence` and `AbstractSet`.
 _ACCEPTED_CLASSES: Final[dict[type, tuple[type, ...]]] = {
     float: (float, int),
-    bytes: _BINARY_TYPES,
+    bytes: BINARY_TYPES,
     list: (list, tuple),
     set: (set, frozenset),
 }
@@ -52,6 +54,10 @@ class ValueCodec[V = Any]:
         """Raises `InvalidArgument` for a value that would not be read back as it is."""
         return written(where, value)
 
+    def encode_canonical(self, where: str, value: V) -> bytes:
+        """Like `encode`, but the order of a set is the same in every process."""
+        return self.encode(where, value)
+
     def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
         """Returns `data` with the fields of `stored` that the type does not declare, or raises `Refused`."""
         return data
@@ -62,19 +68,17 @@ class ValueCodec[V = Any]:
 
 
 class _TypedCodec[V = Any](ValueCodec[V]):
-    def __init__(self, annotation: Any) -> None:
-        reject_crashing_unions(annotation)
-        msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
+    def __init__(self, annotation: Any, info: msgspec.inspect.Type) -> None:
         self._annotation = annotation
         self._name = _name_of(annotation)
-        self._type = msgspec.inspect.type_info(annotation)
+        self._type = info
         self.has_records = has_records(self._type)
         self.declared_fields = encode_fields(self._type)
 
     def check_integers(self, where: str) -> None:
         try:
             for number in _SAMPLE_INTEGERS:
-                if type(msgspec.convert(number, self._annotation)) not in (int, float):
+                if type(self._convert(msgspec.msgpack.encode(number))) not in (int, float):
                     raise TypeError
         except _CONVERSION_ERRORS:
             raise InvalidArgument(
@@ -83,7 +87,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
 
     def encode(self, where: str, value: V) -> bytes:
         try:
-            plain = msgspec.to_builtins(value, builtin_types=_BINARY_TYPES, str_keys=True)
+            plain = self._to_plain(value)
             data = written(where, bytes(plain) if type(plain) is bytearray else plain)
             decoded = self._convert(data)
             if not identical(value, decoded):
@@ -95,6 +99,9 @@ class _TypedCodec[V = Any](ValueCodec[V]):
         except _CONVERSION_ERRORS as error:
             raise InvalidArgument(f"{where}: {reprlib.repr(value)} is not a valid {self._name}: {error}") from None
         return data
+
+    def encode_canonical(self, where: str, value: V) -> bytes:
+        return written(where, with_sorted_sets(self._type, value_of(self.encode(where, value))))
 
     def merge(self, where: str, stored: bytes, data: bytes) -> bytes:
         plain = value_of(stored)
@@ -119,9 +126,42 @@ class _TypedCodec[V = Any](ValueCodec[V]):
                 "type, then correct or delete it"
             ) from None
 
+    def _to_plain(self, value: V) -> Any:
+        return msgspec.to_builtins(value, builtin_types=BINARY_TYPES, str_keys=True)
+
     def _convert(self, data: bytes) -> V:
-        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=_BINARY_TYPES, str_keys=True)
+        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=BINARY_TYPES, str_keys=True)
         return value
+
+
+class _ModelCodec[V = Any](_TypedCodec[V]):
+    """For a type with pydantic models. Only a writer checks their constraints, so tightening one hides no value."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._form = ModelForm(annotation, _fits)
+        super().__init__(annotation, self._form.info)
+        self._constraints = ConstraintCheck.of("value", annotation)
+
+    def encode(self, where: str, value: V) -> bytes:
+        data = super().encode(where, value)
+        if self._constraints is not None and (problem := self._constraints.problem(value)):
+            raise InvalidArgument(f"{where}: the value is not a valid {self._name}: {problem}")
+        return data
+
+    def _to_plain(self, value: V) -> Any:
+        return self._form.to_plain(value)
+
+    def _convert(self, data: bytes) -> V:
+        value: V = self._form.from_plain(value_of(data))
+        return value
+
+
+def _fits(annotation: Any, value: Any) -> bool:
+    try:
+        _ModelCodec(annotation).encode("default", value)
+    except InvalidArgument:
+        return False
+    return True
 
 
 _UNTYPED: Final = ValueCodec[Any]()
@@ -130,7 +170,7 @@ _UNTYPED: Final = ValueCodec[Any]()
 def _check_classes(value: Any, decoded: Any) -> None:
     """Raises `TypeError` if decoding has converted any part of the value, such as a string to a date."""
     cls = type(decoded)
-    if not issubclass(type(value), _ACCEPTED_CLASSES.get(cls, cls)):
+    if not issubclass(type(value), _ACCEPTED_CLASSES.get(cls, cls)) and not isinstance(value, generic_origin(cls)):
         raise TypeError(f"the {type(value).__name__} {reprlib.repr(value)} would be read back as {cls.__name__}")
     pairs: Iterable[tuple[Any, Any]] = ()
     if (names := field_names(cls)) is not None:
@@ -152,9 +192,24 @@ def _name_of(annotation: Any) -> str:
     return annotation.__name__ if is_class else str(annotation)
 
 
+class _UnsupportedModel(Exception):
+    """Its message says what to declare instead."""
+
+
 @functools.lru_cache(maxsize=256, typed=True)
 def _typed(annotation: Any) -> ValueCodec[Any]:
-    return _TypedCodec(annotation)
+    reject_crashing_unions(annotation)
+    try:
+        msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
+        return _TypedCodec(annotation, msgspec.inspect.type_info(annotation))
+    except TypeError:
+        if not any(map(is_model, annotations_in(annotation))):
+            raise
+
+    try:
+        return _ModelCodec(annotation)
+    except (TypeError, NameError) as error:
+        raise _UnsupportedModel(error) from None
 
 
 def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
@@ -165,8 +220,23 @@ def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
         return _UNTYPED
     try:
         return _typed(annotation)
+    except _UnsupportedModel as error:
+        raise InvalidArgument(f"{where}: {_name_of(annotation)} is not supported as a value type: {error}") from None
     except TypeError, NameError, AttributeError:
         raise InvalidArgument(
-            f"{where}: {_name_of(annotation)} is not supported as a value type; use a dataclass, msgspec.Struct, "
-            "NamedTuple, TypedDict or built-in type, whose annotations are such types too and are defined at runtime"
+            f"{where}: {_name_of(annotation)} is not supported as a value type; use a dataclass, pydantic model, "
+            "msgspec.Struct, NamedTuple, TypedDict or built-in type, whose annotations are such types too and are "
+            "defined at runtime"
         ) from None
+
+
+def timer_value(where: str, value: Any) -> bytes:
+    """Encodes the value of a timer, which does not know the type of its queue. A record is encoded as its own class."""
+    cls: Any = type(value)
+    if field_names(cls) is None:
+        return written(where, value)
+
+    data = value_codec(where, cls).encode_canonical(where, value)
+    if not is_model(cls):
+        return data
+    return written(where, {MODEL_KEY: model_tag(cls), **value_of(data)})  # the queue may have a union of models

@@ -9,7 +9,13 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
+from ..._util.models import MODEL_KEY, UNSET_KEY
+from ..._util.stored_objects import StoredObjects
+from ..._values.types.type_info import ModelType
+from .values import BINARY_TYPES
+
 _RECORDS: Final = (inspect.DataclassType, inspect.NamedTupleType, inspect.StructType, inspect.TypedDictType)
+_TAGGABLE: Final = (inspect.StructType, ModelType)
 _SETS: Final = (inspect.SetType, inspect.FrozenSetType)
 
 Record = inspect.DataclassType | inspect.NamedTupleType | inspect.StructType | inspect.TypedDictType
@@ -40,12 +46,11 @@ def has_unknown_fields(kind: inspect.Type, data: Any) -> bool:
 
 
 def named_fields(kind: inspect.Type) -> dict[str, inspect.Type] | None:
-    """Returns the types of a record's fields and of its tag, or None unless the record is stored as a map."""
+    """Returns the types of a record's fields and reserved keys, or None unless the record is stored as a map."""
     if not isinstance(kind, _RECORDS) or _is_array(kind):
         return None
     fields = {field.encode_name: field.type for field in kind.fields}
-    tag = _tag_position(kind)
-    return fields if tag is None else fields | {str(tag): inspect.AnyType()}
+    return fields | {str(key): inspect.AnyType() for key in _reserved_positions(kind)}
 
 
 def with_unknown_fields(kind: inspect.Type, stored: Any, new: Any) -> Any:
@@ -56,6 +61,17 @@ def with_unknown_fields(kind: inspect.Type, stored: Any, new: Any) -> Any:
         if cls in merge.added:
             raise error  # the added record may be the removed one, changed or moved
     return merged
+
+
+def with_sorted_sets(declared: inspect.Type, data: Any) -> Any:
+    kind = _type_of(declared, data)
+    if kind is None:
+        return data
+
+    result = data.copy()
+    for position, part in _parts(kind, data).items():
+        result[position] = with_sorted_sets(part, data[position])
+    return sorted(result, key=msgspec.msgpack.encode) if isinstance(kind, _SETS) else result
 
 
 class _Merge:
@@ -144,10 +160,19 @@ def _copy_unknown_fields(record: Record, stored: Any, new: Any) -> None:
     if isinstance(new, dict):
         for name in unknown:
             new.setdefault(name, stored[name])
+        if isinstance(record, ModelType):
+            _keep_unset(unknown, stored, new)
     else:
         omitted = [field for index, field in _fields(record).items() if isinstance(index, int) and index >= len(new)]
         new += map(_default_of, omitted)
         new += stored[len(new) :]
+
+
+def _keep_unset(unknown: list[Position], stored: dict[str, Any], new: dict[str, Any]) -> None:
+    """An unknown field that is not in a model's `model_fields_set` stays out of it."""
+    unset = stored.get(UNSET_KEY)
+    if isinstance(unset, list) and (kept := [name for name in unknown if name in unset]):
+        new[UNSET_KEY] = sorted({*new.get(UNSET_KEY, ()), *kept})
 
 
 def _records_in(declared: inspect.Type, data: Any) -> Iterator[tuple[Record, list[Position]]]:
@@ -182,10 +207,13 @@ def _declared_part(declared: inspect.Type, data: Any) -> Hashable:
 
 
 def _default_of(field: inspect.Field) -> Any:
-    default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-    if default is msgspec.NODEFAULT or default is msgspec.UNSET:
+    try:
+        default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+        if default is msgspec.NODEFAULT or default is msgspec.UNSET:
+            return msgspec.UNSET
+        plain = msgspec.to_builtins(default, builtin_types=BINARY_TYPES, str_keys=True, enc_hook=StoredObjects())
+    except TypeError:  # a model's factory may take the other fields, and its default may be any object
         return msgspec.UNSET
-    plain = msgspec.to_builtins(default, builtin_types=(bytes, bytearray), str_keys=True)
     return msgspec.msgpack.decode(msgspec.msgpack.encode(plain))  # tuples become lists
 
 
@@ -229,8 +257,15 @@ def _parts(kind: inspect.Type, data: Any) -> dict[Position, inspect.Type]:
 
 
 def _unknown_positions(record: Record, data: Any) -> list[Position]:
-    fields, tag = _fields(record), _tag_position(record)
-    return [position for position in _positions(data) if position not in fields and position != tag]
+    fields = _fields(record)
+    others = [position for position in _positions(data) if position not in fields]
+    return others and [position for position in others if position not in _reserved_positions(record)]
+
+
+def _reserved_positions(record: Record) -> list[Position]:
+    tag = _tag_position(record)
+    tags = [] if tag is None else [tag]
+    return [*tags, MODEL_KEY, UNSET_KEY] if isinstance(record, ModelType) else tags
 
 
 def _positions(data: Any) -> Any:
@@ -248,6 +283,6 @@ def _is_array(record: Record) -> bool:
 
 
 def _tag_position(record: Record) -> Position | None:
-    if not isinstance(record, inspect.StructType) or record.tag_field is None:
+    if not isinstance(record, _TAGGABLE) or record.tag_field is None:
         return None
-    return 0 if record.array_like else record.tag_field
+    return 0 if _is_array(record) else record.tag_field

@@ -16,11 +16,14 @@ from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
 from ..._util.large_values import safe_encode
+from ..._util.models import is_model
 from ..._values.codec.validation import contents
 
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
 Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
+
+BINARY_TYPES: Final = (bytes, bytearray)
 
 _encode: Final = safe_encode(msgpack.Encoder())
 _decode: Final = msgpack.Decoder().decode
@@ -38,7 +41,8 @@ def written(where: str, value: object) -> bytes:
         if type(value) not in _PLAIN_TYPES:
             _check(value)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-        raise InvalidArgument(f"{where}: value must be JSON-serializable or bytes: {error}") from None
+        hint = f"; pass {type(value).__name__} as the type of the handle" if is_model(type(value)) else ""
+        raise InvalidArgument(f"{where}: value must be JSON-serializable or bytes: {error}{hint}") from None
     return data
 
 

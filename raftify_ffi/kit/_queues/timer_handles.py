@@ -9,7 +9,8 @@ from ..._ffi.durations import Duration
 from ..._ffi.logs import raft_log
 from .._common.namespace import Namespace
 from .._common.part import PartProxy
-from .._common.values import text_of, time_of, value_of, written
+from .._common.typed import timer_value
+from .._common.values import text_of, time_of, value_of
 from .cron import text_of_times, times_of
 from .listing import by_name
 from .schedule import Times
@@ -195,7 +196,7 @@ def schedule_of(timer: Pending) -> str:
 
 
 def _data(name: object, value: Any) -> bytes:
-    return written("value", text_of("timer name", name) if value is None else value)
+    return timer_value("value", text_of("timer name", name) if value is None else value)
 
 
 def _shown(timer: Pending, queue: str) -> str:

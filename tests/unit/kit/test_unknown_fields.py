@@ -7,6 +7,7 @@ from typing import Annotated, Generic, NamedTuple, TypedDict, TypeVar
 
 import msgspec
 import pytest
+from pydantic import BaseModel
 
 from raftify_ffi import Refused, kit
 from raftify_ffi._machine import base as machine
@@ -27,6 +28,10 @@ class User:
 class NewUser:
     visits: int
     is_banned: bool = False
+
+
+class UserModel(BaseModel):
+    visits: int
 
 
 @dataclass
@@ -84,6 +89,7 @@ def overwritten(annotation, stored, value):
 KEPT = {
     "dataclass": (User, user(0), User(1), user(1)),
     "slots": (slotted := make_dataclass("Slotted", [("visits", int)], slots=True), user(0), slotted(1), user(1)),
+    "model": (UserModel, user(0), UserModel(visits=1), user(1)),
     "TypedDict": (Keys, {**user(0), "note": "removed"}, {"visits": 1}, user(1)),
     "Struct": (Renamed, {"visitCount": 3, "isBanned": True}, Renamed(), {"isBanned": True}),
     "array": (Row, ["Row", 0, 2, True], Row(1), ["Row", 1, 7, True]),
@@ -145,8 +151,9 @@ def test_a_write_that_could_lose_a_field_is_refused(annotation, stored, value):
     assert (raised.value.code, raised.value.committed) == ("unknown_field", False)
 
 
+@pytest.mark.parametrize("cls", [User, UserModel])
 @pytest.mark.parametrize("seed", range(20))
-def test_each_record_of_a_list_keeps_its_own_fields_through_random_edits(seed):
+def test_each_record_of_a_list_keeps_its_own_fields_through_random_edits(seed, cls):
     chance, model = random.Random(seed), []
     for number in range(40):
         stored, action = list(model), chance.choice(["newer writer", "insert", "remove", "shuffle"])
@@ -159,7 +166,7 @@ def test_each_record_of_a_list_keeps_its_own_fields_through_random_edits(seed):
             model = chance.sample(model, len(model) // 2)
         else:
             chance.shuffle(model)
-        assert overwritten(list[User], stored, [User(one["visits"]) for one in model]) == model
+        assert overwritten(list[cls], stored, [cls(visits=one["visits"]) for one in model]) == model
 
 
 @pytest.mark.parametrize("case", [*KEPT.values(), *AMBIGUOUS.values()], ids=[*KEPT, *AMBIGUOUS])
