@@ -183,6 +183,7 @@ lazy from ._values.types.json_type import Json
 lazy from ._values.types.since import Since
 lazy from .cli import cli_main
 lazy from .compat import AbstractLogEntry, AbstractStateMachine
+lazy from .kit._queues.outbox import Outbox
 
 _register_old_modules()
 _register_process_hooks()
@@ -253,6 +254,7 @@ __all__ = [
     "NoLeader",
     "NodeDiverged",
     "NotLeader",
+    "Outbox",
     "OverflowStrategy",
     "OverloadTimeout",
     "Overloaded",

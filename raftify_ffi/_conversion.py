@@ -16,6 +16,7 @@ from ._classes.definition.signature import wrong_call
 from ._classes.snapshot.framing import ROW, head_if_any, peek_start
 from ._classes.snapshot.read_back import ReadBack
 from ._datastore.admin.repairs import not_a_datastore
+from ._datastore.kit.interface import NewKit
 from ._datastore.machine import DatastoreMachine
 from ._datastore.releases.advice import other_outcome_text
 from ._datastore.releases.versions import check_stored_class
@@ -36,11 +37,11 @@ from ._values.stepwise import Steps
 
 
 class ConvertingMachine(DatastoreMachine):
-    def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
+    def __init__(self, state: Replicated, new_kit: NewKit, *, is_blank: bool = False) -> None:
         kinds = {version: rules_of(one.cls).kind for version, one in versions_of(type(state)).items()}
         #: All earlier versions are deterministic, and no later one is.
         self._first_datastore = min(version for version, kind in kinds.items() if kind is ClassKind.DATASTORE)
-        super().__init__(state, is_blank=is_blank)
+        super().__init__(state, new_kit, is_blank=is_blank)
         self._calls = CallApplier(self)
         self._snapshots = ObjectSnapshots(self)
 
@@ -52,6 +53,10 @@ class ConvertingMachine(DatastoreMachine):
     def _is_unconverted(self) -> bool:
         """False without a state, because a new cluster starts with the newest version."""
         return self.has_begun and self.interface.version < self._first_datastore
+
+    @property
+    def _serves_kit(self) -> bool:
+        return not self._is_unconverted
 
     def detach(self) -> None:
         super().detach()
@@ -119,7 +124,7 @@ class ConvertingMachine(DatastoreMachine):
         if self._is_unconverted:
             self._unbind()  # a deterministic state replaces contents if an abandoned start is repeated
             self._calls.enter(interface)
-        self.watched = self.named_changes if self._is_unconverted else self.read_sets
+        self.watched = self.named_changes if self._is_unconverted else self._both_watches
 
     def open_added_fields(self, new: Interface) -> Steps:
         if self._is_unconverted:

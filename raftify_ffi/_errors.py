@@ -209,6 +209,8 @@ _MAX_DETAILS_CHARS: Final = 3000
 
 #: The code of a datastore's call that needs something which the node's release of the application lacks.
 OTHER_RELEASE: Final = "raftify.other_release"
+#: The code of a call that needs a library format which is not active yet.
+OLDER_RELEASE: Final = "raftify.older_release"
 #: The code of a datastore's call that meets a stored value which that release can neither read nor keep.
 UNKNOWN_VALUE: Final = "raftify.unknown_value"
 _RETRYABLE_CODES: Final = ("raftify.no_state", OTHER_RELEASE, UNKNOWN_VALUE)

@@ -149,6 +149,8 @@ TIMER_THROTTLE_FORMAT: Final = 3
 MIN_TIMER_INTERVAL_FORMAT: Final = 2
 #: The firings of a cron timer may be more than 3,000 days apart.
 LONG_CRON_SEARCH_FORMAT: Final = 2
+#: A datastore's cluster serves the kit, and its commands put jobs.
+HOSTED_KIT_FORMAT: Final = 10
 
 # ---- SQL -------------------------------------------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ from ._machine.base import Machine
 lazy from ._conversion import ConvertingMachine
 lazy from ._datastore.machine import DatastoreMachine
 lazy from ._deterministic.machine import DeterministicMachine
+lazy from .kit._beside_datastore import KitMachine
 
 
 def new_machine(state: Replicated) -> Machine:
@@ -16,5 +17,10 @@ def new_machine(state: Replicated) -> Machine:
     versions = versions_of(type(state))
     oldest = versions[min(versions)]
     if rules_of(oldest.cls).kind is ClassKind.DETERMINISTIC:
-        return ConvertingMachine(state)
-    return DatastoreMachine(state)
+        return ConvertingMachine(state, _new_kit)
+    return DatastoreMachine(state, _new_kit)
+
+
+def _new_kit(datastore: Machine) -> KitMachine:
+    """The only use of the kit from below it."""
+    return KitMachine(datastore)

@@ -26,4 +26,6 @@ def changes_of(data: bytes) -> str | None:
         for table, count in rows.items()
     ]
     changes += [*entry.fields, *["alarms"] * bool(entry.alarms)]
+    if entry.jobs:
+        changes.append(f"{len(entry.jobs):,} job{'s' * (len(entry.jobs) != 1)}")
     return f"{entry.command} ({'; '.join(changes) or 'no changes'})"

@@ -54,6 +54,8 @@ class Query(Struct, eq=False):
     context: Context
     #: If several callers share it, this becomes the ticket of the one whose turn comes first.
     ticket: Ticket = NO_DEADLINE
+    #: Whether it gets a frozen state, if the store has one.
+    is_isolated: bool = False
     #: Whether it has been given to a thread, or has run on the event loop.
     is_taken: bool = False
     #: What `FastQueries` knows it by. Empty if it is too large for that.

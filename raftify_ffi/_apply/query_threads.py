@@ -70,7 +70,8 @@ def _mark_as_taken(groups: list[Group[Query]], frozen: Frozen | None) -> list[Qu
     queries = []
     for ticket, group in groups:
         for query in filter(Query.is_waiting, group):
-            query.ticket, query.is_taken, query.frozen = ticket, True, frozen
+            query.ticket, query.is_taken = ticket, True
+            query.frozen = frozen if query.is_isolated else None
             queries.append(query)
     return queries
 
@@ -249,7 +250,7 @@ class QueryThreads:
         try:
             for query in filter(Query.is_waiting, queries):
                 started.append(query)
-                query.frozen = frozen
+                query.frozen = frozen if query.is_isolated else None
                 query.run_on_loop()
                 self._fast_queries.ran_on_loop(query)
                 if time.monotonic() > ends:

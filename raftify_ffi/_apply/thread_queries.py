@@ -46,8 +46,8 @@ class ThreadQueries(Queries):
         passed, new = [], []
         for token, (ticket, data) in self._waiting.items():
             query = self._shared.get(data)
-            records_reads = ticket.is_rerun and self._threads.isolation is not None
-            if query is None or records_reads or not query.can_be_shared():
+            # An isolated watch must record its own reads.
+            if query is None or (ticket.is_rerun and query.is_isolated) or not query.can_be_shared():
                 query = self._new_query(ticket, data)
                 self._shared[data] = query
                 new.append(query)
@@ -72,8 +72,11 @@ class ThreadQueries(Queries):
     def _new_query(self, ticket: Ticket, data: bytes) -> Query:
         future = self._loop.create_future()
         query = Query(self._query, "", b"", data, self._threads.environment, future, copy_context(), ticket)
-        if ticket.is_rerun and (isolation := self._threads.isolation) is not None:
-            query.work, query.watch = isolation.watch_work(ticket.token), ticket.token
+        isolation = self._threads.isolation
+        if isolation is not None and isolation.covers(data):
+            query.is_isolated = True
+            if ticket.is_rerun:
+                query.work, query.watch = isolation.watch_work(ticket.token), ticket.token
         return query
 
     def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any]) -> None:

@@ -77,8 +77,8 @@ class MemoryPlan:
 
     @property
     def read_sets(self) -> int:
-        """What the watches of a datastore have read. It has no kit, so this is part of `histories`."""
-        return self.histories
+        """What the watches of a datastore have read. It comes from the part that stays unassigned."""
+        return min(self.total // 64, 64 * MIB)
 
     @property
     def cached_results(self) -> int:

@@ -24,7 +24,7 @@ class Moment:
     """The context of the current or most recent command. It is identical on every node and in every replay."""
 
     __slots__ = (
-        "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_prefix_lengths", "_random", "_reads",
+        "_alarmed", "_changed", "_entry", "_format", "_index_gaps", "_jobs", "_prefix_lengths", "_random", "_reads",
         "_reported_at", "_restore_id", "_strict", "_term", "index", "now", "version",
     )  # fmt: skip
 
@@ -56,6 +56,8 @@ class Moment:
         self._prefix_lengths: set[int] = set()
         #: Gets what the running watch of a datastore reads (`_datastore/queries/read_set.py`).
         self._reads: Any = None
+        #: The jobs that the commands of a datastore without a node have put.
+        self._jobs: list[Any] = []
         #: Identifies this node's copy of the state to its readers (`state_id.py`). Commands must not use it.
         self._restore_id = b""
         #: The indexes that restores have skipped, as far as this node knows. Commands must not use them.

@@ -9,6 +9,7 @@ from collections.abc import Iterator, MutableMapping, MutableSequence, MutableSe
 from types import SimpleNamespace
 from typing import Any, Final
 
+from .._classes.definition.outboxes import OutboxField
 from .._values.codec.compare import field_names, is_frozen
 from .._values.types.hidden_types import annotations_of
 from .._values.types.table_types import TableBacked
@@ -24,6 +25,8 @@ def check_class_attributes(cls: type[Any]) -> None:
     for name, home in homes.items():
         value = vars(home)[name]
         is_special = name.startswith("__") and name.endswith("__")
+        if isinstance(value, OutboxField) and name not in annotated:
+            raise TypeError(f"{cls.__name__}.{name} is an Outbox without an annotation; write `{name}: Outbox[…] = …`")
         if name in annotated or is_special or not _is_mutable(value):
             continue
         inherited = "" if home is cls else f", which it inherits from {home.__name__},"

@@ -90,6 +90,8 @@ class Datastore(Replicated, atomic=True):
 
         def __setattr__(self, name, value):
             _check_writable(self, name)
+            if RUNNING.moment is None and name in layout_of(type(self)).outboxes:
+                return  # the constructor of a dataclass assigns every default
             set_declared(self, name, value)
 
         def __delattr__(self, name):

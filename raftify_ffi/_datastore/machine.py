@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
-from typing import Annotated, Any, Final, cast
+from typing import Annotated, Any, Final, Self, cast
 
 import msgspec
 
@@ -12,9 +12,11 @@ from .._bridge.recording import Recording
 from .._capacity.plan import NodePlan
 from .._classes.definition.format_markers import Derived
 from .._classes.definition.interface import Interface, in_format
-from .._classes.definition.replicated import Replicated, check_fields
+from .._classes.definition.methods import Method
+from .._classes.definition.replicated import Replicated, check_fields, interface_of
 from .._classes.definition.state_id import new_restore_id
 from .._classes.host.checkpoints import checked_afterwards
+from .._classes.host.machine_host import MachineHost
 from .._classes.snapshot.framing import (
     DATASTORE_KEY,
     ROW,
@@ -27,20 +29,26 @@ from .._classes.versions.history import Versions
 from .._context.index_gaps import IndexGap
 from .._context.moment import RESERVED_ATTRIBUTE
 from .._errors import OTHER_RELEASE, ApplyError, FormatTooNew, Refused, WrongDirectory
-from .._formats import DATASTORE_FORMAT, NEWEST_FORMAT
+from .._formats import DATASTORE_FORMAT, HOSTED_KIT_FORMAT, NEWEST_FORMAT
 from .._machine.admin_source import Source
 from .._machine.base import Machine
 from .._machine.bootstrap import Bootstrap
 from .._machine.deployment import Deployment
+from .._machine.digest.canonical_values import Canonicalizer
 from .._machine.digest.state_walk import StateWalk
 from .._migrations.next_state import stays_active
 from .._migrations.slices import Slices
+from .._model.isolation import Ended
 from .._model.prepare import PrepareBatch, Proposal, Verdict
 from .._model.store_interface import Prepare
+from .._model.store_kind import KIT_CLASS
 from .commands.alarm_run import has_alarm_handler
 from .commands.batch import BatchRun
 from .commands.rejection import Rejection
 from .indexes.building import build_indexes, duplicates_notice
+from .kit.interface import KitReading, NewKit
+from .kit.routing import is_kit_command, is_kit_method
+from .kit.slot import BothWatches, KitSlot
 from .queries.isolation import QueryIsolation
 from .queries.watches import Watches
 from .releases.advice import other_outcome_text, possible_rename_text
@@ -51,10 +59,10 @@ from .releases.readable_rows import decode_all
 from .releases.versions import datastore_facts, datastore_for, hash_of, have_same_types
 from .state.binding import ALARMS, Binding, fill_contents
 from .state.contents import Contents
-from .state.digests import contents_walk, stored_values
+from .state.digests import places_of
 from .state.log_entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
 from .state.schema import OwnSchema, encode_schema, own_schema
-from .state.snapshots import ContentsReader, capture, paced
+from .state.snapshots import END_ROW, ContentsReader, capture, with_kit
 from .state.stored_schemas import StoredSchema, stored_schema
 lazy from .admin.contents_source import DatastoreSource
 
@@ -77,7 +85,8 @@ class DatastoreMachine(Machine, Prepare):
     isolation: QueryIsolation
     read_sets: Watches
 
-    def __init__(self, state: Replicated, *, is_blank: bool = False) -> None:
+    def __init__(self, state: Replicated, new_kit: NewKit, *, is_blank: bool = False) -> None:
+        self.kit = KitSlot(self, interface_of(type(state)), new_kit)
         super().__init__(state, is_blank=is_blank)
         self.prepare_step = self
         self.isolation = QueryIsolation(self)
@@ -109,7 +118,8 @@ class DatastoreMachine(Machine, Prepare):
 
     def use_plan(self, plan: NodePlan) -> None:
         super().use_plan(plan)
-        self.watched = self.read_sets = Watches(plan.memory.read_sets)
+        self.read_sets = Watches(plan.memory.read_sets)
+        self.watched = self._both_watches = BothWatches(self.read_sets, self.kit)
 
     def _work_in_use(self) -> int:
         return super()._work_in_use() + self.isolation.memory()
@@ -122,11 +132,50 @@ class DatastoreMachine(Machine, Prepare):
         return DatastoreSource(self.interface, self.binding)
 
     def new_walk(self) -> StateWalk:
-        return contents_walk(self.interface.name, self.binding.contents)
+        places, kit = places_of(self.interface.name, self.binding.contents), self.kit.used
+        return StateWalk(Canonicalizer({}), places) if kit is None else kit.walk_with(places)
 
     def release_state(self) -> None:
         super().release_state()
         self._unbind()
+        if self.kit.loaded is not None:
+            self.kit.loaded.release_state()
+
+    def _blank_machine(self, state: Replicated) -> Self:
+        return type(self)(state, self.kit.new_kit, is_blank=True)
+
+    # ---- the kit -----------------------------------------------------------------------------------------------------
+
+    @property
+    def _serves_kit(self) -> bool:
+        return True
+
+    def kit_for_query(self, data: bytes) -> Machine | None:
+        return self.kit.for_query(data) if self._serves_kit else None
+
+    def query(self, data: bytes, ended: Ended = None, frozen: Any = None) -> bytes:
+        if frozen is None and (kit := self.kit_for_query(data)) is not None:
+            return kit.query(data, ended)
+        return super().query(data, ended, frozen)
+
+    def machine_for(self, method: Method[Any, Any, Any], has_path: bool) -> Machine:
+        is_kits = has_path or (is_kit_method(method) and self.interface.name != KIT_CLASS)
+        return self.kit.load() if is_kits and self._serves_kit else self
+
+    def monitored_state(self) -> Replicated:
+        return (self.kit.used or self).state
+
+    def state_size(self) -> int:
+        return (self.kit.used or self).size.estimate()
+
+    def room(self) -> int | None:
+        """The leader judges every command anyway. The kit's limits notice here when something should be evicted."""
+        return None if self.kit.used is None else self.kit.used.room()
+
+    def attach(self, host: MachineHost) -> None:
+        super().attach(host)
+        if self.kit.used is not None:  # the log is replayed from its beginning
+            self.kit.used.install(None)
 
     # ---- starting ----------------------------------------------------------------------------------------------------
 
@@ -185,7 +234,7 @@ class DatastoreMachine(Machine, Prepare):
         if any(len(call) >= self.judged_command_size for call, _ in batch.proposals):
             self.node_host.refresh_quota()  # it limits a large command's memory, and may have changed while idle
         last_index = max(self.index, self._reached_index)
-        return BatchRun(self, self.binding, self.dispatcher, batch, last_index, self.compatibility.extension).run()
+        return BatchRun(self, self.binding, self.kit, batch, last_index, self.compatibility.extension).run()
 
     def discard(self) -> None:
         """Nothing outlasts `prepare`."""
@@ -196,6 +245,8 @@ class DatastoreMachine(Machine, Prepare):
     def reached(self, index: int) -> None:
         super().reached(index)
         self._reached_index = index
+        if self.kit.loaded is not None:
+            self.kit.loaded.add_index_gaps(list(self.moment._index_gaps))
 
     def check_time_report(self, result: bytes) -> None:
         if (failure := decode_alarm_failure(result)) is not None:
@@ -213,14 +264,22 @@ class DatastoreMachine(Machine, Prepare):
         self.raise_format(format)
         moment, size, contents = self.moment, self.size, binding.contents
         version, isolation, read_sets = self.interface.version, self.isolation, self.read_sets
+        kit_applier: Callable[[bytes], bytes] | None = None
+
+        def apply_to_kit(call: bytes) -> bytes:
+            nonlocal kit_applier
+            kit_applier = kit_applier or self.kit.load().applier_at(moment, format)
+            return kit_applier(call)
 
         def apply(data: bytes) -> bytes:
             moment.index, moment._term, time_us = next(positions)
             moment.now = time_us / 1e6
+            size.written += len(data)
             if not data.startswith(ENTRY_PREFIX):
+                if format >= HOSTED_KIT_FORMAT and is_kit_command(data):
+                    return apply_to_kit(data)
                 raise self._unprepared_error(data, format)
 
-            size.written += len(data)
             try:
                 entry = decode_entry(data)
                 if entry.version != version:
@@ -232,6 +291,8 @@ class DatastoreMachine(Machine, Prepare):
                     self._use_schema(binding, version)
                 elif entry.fields:
                     binding.show_fields(entry.fields)
+                for job in entry.jobs:
+                    apply_to_kit(job)
             except MemoryError, LocalFault:
                 raise
             except Exception as error:
@@ -378,18 +439,20 @@ class DatastoreMachine(Machine, Prepare):
             pass
 
         facts = _head_facts(interface, Versions.first(in_format(self.declared, 1)), 0, 0)
-        return Bootstrap(b"".join(capture(contents, DATASTORE_FORMAT, facts)))
+        return Bootstrap(b"".join(capture(contents, DATASTORE_FORMAT, facts)) + END_ROW)
 
     async def _capture(self) -> AsyncIterator[bytes]:
         facts = _head_facts(self.interface, self.versions, self.index, self.time_us)
         if gaps := self.moment._index_gaps:
             facts["index_gaps"] = gaps
-        return paced(capture(self.binding.contents, self.interface.format, facts))
+        rows = capture(self.binding.contents, self.interface.format, facts)
+        return with_kit(rows, None if self.kit.used is None else await self.kit.used.capture())
 
     def restore(self, data: bytes) -> None:
         head = self._head_of(data)
         interface = datastore_for(self._datastores, head)
-        self._install_contents(interface, head, ContentsReader(self.moment).read(data))
+        reader = ContentsReader(self.moment, self.kit)
+        self._install_contents(interface, head, reader.read(data), reader.kit_reading)
 
     async def restore_chunks(self, chunks: Any) -> None:
         start, chunks = await peek_start(chunks)
@@ -399,10 +462,11 @@ class DatastoreMachine(Machine, Prepare):
         interface = datastore_for(self._datastores, head)
 
         async with self.work.install():
-            contents = await ContentsReader(self.moment).read_chunks(chunks)
+            reader = ContentsReader(self.moment, self.kit)
+            contents = await reader.read_chunks(chunks)
             await self._build_indexes(interface, contents)
             await self.node_host.code_checks.check_snapshot(interface.version)
-            self._install_contents(interface, head, contents)
+            self._install_contents(interface, head, contents, reader.kit_reading)
 
     def _head_of(self, start: bytes) -> dict[str, Any]:
         newest = self.declared[max(self.declared)]
@@ -412,7 +476,9 @@ class DatastoreMachine(Machine, Prepare):
             raise foreign_state_error(newest.cls)
         return head
 
-    def _install_contents(self, interface: Interface, head: dict[str, Any], contents: Contents) -> None:
+    def _install_contents(
+        self, interface: Interface, head: dict[str, Any], contents: Contents, kit_reading: KitReading | None
+    ) -> None:
         versions = Versions(interface.version, head)
         gaps = msgspec.convert(head.get("index_gaps", []), type=list[IndexGap])
         if self._checks_next_state:
@@ -424,6 +490,8 @@ class DatastoreMachine(Machine, Prepare):
         self.moment.index, self.moment.now = head["index"], head["time"] / 1e6
         self.moment._restore_id = new_restore_id()
         self.add_index_gaps(gaps)
+        if self.kit.loaded is not None:
+            self.kit.loaded.install(kit_reading)
         self._bind(interface, self.object_for(interface), contents)
         self.finish_install()
 
@@ -442,7 +510,10 @@ class DatastoreMachine(Machine, Prepare):
         return False  # any exception only rejects the command
 
     def stored_values(self) -> dict[str, Any] | None:
-        return None if self._binding is None else stored_values(self.interface.name, self._binding.contents)
+        if self._binding is None:
+            return None
+        values = {place: fetch() for place, fetch in places_of(self.interface.name, self._binding.contents).items()}
+        return values if self.kit.used is None else values | {KIT_CLASS: self.kit.used.state}
 
     def stored_types(self) -> dict[int, OwnSchema]:
         return {version: own_schema(one.cls) for version, one in self._datastores.items()}

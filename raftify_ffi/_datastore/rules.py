@@ -1,5 +1,6 @@
 """The rules for the definition of a datastore, and for its callers. Clients load this, so it imports no machine."""
 
+import typing
 from typing import Any
 
 from .._classes.definition.atomic_classes import advice_for_mutable, derives_from_kit, is_alarms
@@ -8,8 +9,9 @@ from .._classes.definition.datastore_hints import Benefit
 from .._classes.definition.interface import Interface
 from .._classes.definition.layout import Layout
 from .._classes.definition.methods import Method
+from .._classes.definition.outboxes import outbox_class
 from .._classes.definition.replicated import layout_of, signature_of
-from .._classes.definition.signature import Signature, other_release
+from .._classes.definition.signature import Signature, analyze_type_of, other_release
 from .._classes.definition.upgrades import carry_over_of, has_upgrade
 from .._classes.versions.history import refused
 from .._errors import InvalidArgument, Refused
@@ -17,6 +19,7 @@ from .._tables.field import TableType
 from .._tables.index_markers import Index
 from .._tables.typed import Table
 from .._values.constraints.declared import Scope
+from .._values.types.annotations import Kind
 from .._values.types.any_as_json import with_any_as_json
 from .._values.types.records import FieldWrapper
 from .calls.across_releases import across_releases
@@ -53,6 +56,13 @@ class DatastoreRules(ClassRules):
         assert isinstance(table, RowType)
         reject_indexes_in_records(table.where, table.row.info)
         table.set_indexes(with_unique_fields(table.row.info, indexes))
+
+    def add_outbox(self, cls: type[Any], field: str, annotation: Any) -> Kind:
+        where, outbox = f"{cls.__name__}.{field}", outbox_class(annotation)
+        assert outbox is not None
+        (value_type,) = typing.get_args(annotation) or (Any,)
+        setattr(cls, field, outbox.declare(where, value_type, self.class_value(cls, field)))
+        return analyze_type_of(where, with_any_as_json(value_type))
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)

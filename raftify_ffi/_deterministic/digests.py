@@ -1,5 +1,6 @@
 """Hashes the object of a deterministic class, for comparison with the other nodes (S25, state digests)."""
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
@@ -9,7 +10,7 @@ from .._machine.digest.canonical_values import Canonicalizer
 from .._machine.digest.state_walk import Fetch, StateWalk, attribute_at, fetch_child
 
 
-def object_walk(interface: Interface, state: Any) -> StateWalk:
+def object_walk(interface: Interface, state: Any, other_fields: Mapping[str, Fetch] = frozendict()) -> StateWalk:
     interface = interface.in_format(NEWEST_FORMAT)  # in every library format, objects hold the fields of the newest one
     part_fields: dict[type, set[str]] = {part.cls: set() for part in interface.parts.values()}
     for name, parent in interface.places():
@@ -18,7 +19,7 @@ def object_walk(interface: Interface, state: Any) -> StateWalk:
     hidden = [one for field in interface.fields.values() for one in field.own.hidden]
 
     # The fields of a dict of parts are covered by that dict.
-    fields: dict[str, Fetch] = {}
+    fields = dict(other_fields)
     fetchers: dict[str, Fetch] = {"": lambda: state}
     for name, parent in sorted(interface.places()):
         if parent in fetchers:

@@ -27,22 +27,22 @@ _ENTRY_OVERHEAD_BYTES: Final = 100
 
 
 def judge(machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> list[Verdict]:
-    judged = _BatchJudge(machine, batch, is_exempt)
+    judged = BatchJudge(machine, batch, is_exempt)
     return [judged.verdict(command) for command, _ in batch.proposals]
 
 
-class _BatchJudge:
+class BatchJudge:
     """Judges the commands of one batch in order, and adds up what the accepted ones may add to each limit."""
 
     def __init__(self, machine: MachineView, batch: PrepareBatch, is_exempt: Callable[[bytes], bool]) -> None:
         self._machine, self._batch, self._is_exempt = machine, batch, is_exempt
-        self._cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
+        self.cluster, self._prefixes = _cluster_limit(machine, batch.full), machine.limits.prefixes
         self._by_prefix: dict[str, Limit | None] = {}
         #: Set once a small command waits for the cluster's quota. The later ones then wait too, to keep their order.
         self._is_closed = False
 
     def verdict(self, command: bytes) -> Verdict:
-        machine, cluster = self._machine, self._cluster
+        machine, cluster = self._machine, self.cluster
         if command.startswith(machine.reserved_prefix):
             return command
         if self._is_closed:
@@ -72,10 +72,14 @@ class _BatchJudge:
         return command
 
     def _limits_of(self, call: bytes) -> list[Limit]:
-        prefix = self._prefixes.of_call(call) if self._prefixes else ""
+        of_prefix = self.limit_of(self._prefixes.of_call(call)) if self._prefixes else None
+        return [limit for limit in (of_prefix, self.cluster) if limit is not None]
+
+    def limit_of(self, prefix: str) -> Limit | None:
+        """Returns None unless the prefix has a quota."""
         if prefix and prefix not in self._by_prefix:
             self._by_prefix[prefix] = self._machine.limits.of(prefix)
-        return [limit for limit in (self._by_prefix.get(prefix), self._cluster) if limit is not None]
+        return self._by_prefix.get(prefix)
 
     def _frees_space(self, call: bytes, limits: list[Limit]) -> bool:
         self._machine.size.accounts.ledger.spare = min(limit.spare(self._machine.work.plan) for limit in limits)
@@ -95,7 +99,7 @@ class _BatchJudge:
 
     def _defer(self, limit: Limit, is_small: bool) -> Verdict:
         """Leaves a command to the next batch, which knows what the earlier ones have really added."""
-        self._is_closed = is_small and limit is self._cluster
+        self._is_closed = is_small and limit is self.cluster
         self._batch.wake()
         return WAIT
 

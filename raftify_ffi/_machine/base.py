@@ -18,6 +18,7 @@ from .._capacity.admission import WorkShare
 from .._capacity.limits import Limits
 from .._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
 from .._classes.definition.interface import Interface, in_format
+from .._classes.definition.methods import Method
 from .._classes.definition.part_paths import PartMethod, Recent, ResolvedPath
 from .._classes.definition.replicated import Replicated, versions_of
 from .._classes.definition.signature import Signature, wrong_call
@@ -115,7 +116,7 @@ class Machine(Store, Digests, Quota, ShareOwner):
         self.digests = self.quota = self
         self.watched = self.named_changes = Watched(lambda: self.interface, self.moment)
         self._digests = ClassDigests(self.new_walk)
-        self.size = StateSize(self._measured_state, lambda: self.moment.index)
+        self.size = self._new_size()
         self.limits = Limits(self.size.accounts, self.size, lambda *change: self.node_host.note_prefix_quota(*change))
         self.use_plan(AMPLE_PLAN)
 
@@ -137,6 +138,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
     @property
     def undoes_failed_commands(self) -> bool:
         return self.interface.is_atomic
+
+    def _new_size(self) -> StateSize:
+        return StateSize(self._measured_state, lambda: self.moment.index)
 
     def _measured_state(self) -> Replicated:
         return self.state
@@ -160,10 +164,13 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def blank_copy(self) -> Self:
         """Returns a machine of the same class that has no state, and repeats no warnings."""
         kind: Any = type(self._own)
-        copy = type(self)(kind.__new__(kind), is_blank=True)
+        copy = self._blank_machine(kind.__new__(kind))
         copy._warned = self._warned
         copy.begin_start()
         return copy
+
+    def _blank_machine(self, state: Replicated) -> Self:
+        return type(self)(state, is_blank=True)
 
     @property
     def alarmed(self) -> asyncio.Event:
@@ -176,6 +183,14 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
         return PartMethod(target, signature, self.moment, path)
+
+    def machine_for(self, method: Method[Any, Any, Any], has_path: bool) -> Machine:
+        """Returns the machine that serves a call of this node's own application."""
+        return self
+
+    def monitored_state(self) -> Replicated:
+        """Returns the object whose queues and locks the metrics show."""
+        return self.state
 
     def query(self, data: bytes, ended: Ended = None, frozen: Any = None) -> bytes:
         return answer_query(self, frozen or self, data, ended)

@@ -113,6 +113,13 @@ class Watched:
         self._changed += tokens
         self._count -= len(tokens)
 
+    def listed_changes(self, commands: int) -> bytes | None:
+        """Like `changed_by`, but lists the queries if it can, so that those of another store need not run again."""
+        if self._commands < commands:
+            for key in list(self._by_key):
+                self._report(key)
+        return self.changed_by(0)
+
     def changed_by(self, commands: int) -> bytes | None:
         """Returns the tokens of the queries that a batch of `commands` commands may have changed, packed for the
         engine. None means all queries.

@@ -21,6 +21,10 @@ class Isolation[F: Frozen](ABC):
     """Used on the node's home loop only (S56, isolated queries)."""
 
     @abstractmethod
+    def covers(self, query: bytes) -> bool:
+        """Returns False if commands must wait for this query anyway."""
+
+    @abstractmethod
     def current(self) -> F | None:
         """Returns the state for the next queries, which must run in turn. It is valid until the event loop continues.
 

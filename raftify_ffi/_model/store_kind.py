@@ -6,7 +6,8 @@ from typing import Final
 BYTE_STORE: Final = "a byte-level store"
 SQL_STORE: Final = "SqliteStore"
 CLASS_PREFIX: Final = "the class "
-KIT_STORE: Final = f"{CLASS_PREFIX}SharedState"
+KIT_CLASS: Final = "SharedState"
+KIT_STORE: Final = f"{CLASS_PREFIX}{KIT_CLASS}"
 #: Part of the reason that the engine gives when it rejects a peer of another kind.
 STORE_MISMATCH_ADVICE: Final = "give every member the same `store` argument"
 #: The state machine version in which SQL replicates pages, and the name that its hash is made from.

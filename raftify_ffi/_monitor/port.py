@@ -154,7 +154,7 @@ class MonitoringPort(Server):
         node = self._caller.running
         if node is None or node.applier is None or not await node.applier.scheduler.quiet(_LOOP_TIMEOUT_S):
             raise TimeoutError
-        return self._raft.store
+        return self._caller.monitored_state()
 
 
 class _Requests(Handler):

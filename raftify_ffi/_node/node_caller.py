@@ -49,6 +49,10 @@ class NodeCaller(Caller):
         """Returns the application's object that holds the state."""
         return self._store
 
+    def monitored_state(self) -> Any:
+        """Returns the object whose queues and locks the metrics show."""
+        return self._store
+
     async def wait_for_whole_state(self) -> None:
         """Waits while an activation changes that object."""
 

@@ -12,11 +12,12 @@ Internal modules:
 - `_rehearsal.py`: `raftify_cli rehearse`. `_programs.py`: locates its releases.
   `_replay_log.py`: replays a log in a process. `_deployment.py`: the checks for a datastore.
 - `_process.py`, `_worker.py`: processes with a different environment. `_clock.py`: a shifted clock. `_alone.py`: a
-  state machine without a node.
+  state machine without a node. `_jobs.py`: the jobs of a datastore without one.
 """
 
 from ._check import CheckFailed, CheckWarning, check
 from ._cluster import Cluster, Node, RaftClusters, quick_config
+from ._jobs import jobs_of
 from ._ports import free_ports
 from ._script import Call, at, call
 
@@ -31,5 +32,6 @@ __all__ = [
     "call",
     "check",
     "free_ports",
+    "jobs_of",
     "quick_config",
 ]

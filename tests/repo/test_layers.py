@@ -65,7 +65,7 @@ KIT_LAYERS = [
     ["_common"],
     ["_channels", "_counters", "_dicts", "_leases", "_limiters", "_prefixes", "_queues", "_sets"],
     ["_shared"],
-    ["_connect"],
+    ["_beside_datastore", "_connect"],
     ["_blocking_shared"],
     ["_on"],
     ["__init__"],
@@ -115,6 +115,8 @@ def imports_of(file):
 def height_of(names):
     if names[:2] == ["_raftify_py", "node_handle"]:  # it wraps `Raft`, which returns it
         return HEIGHT["_node"]
+    if names[:3] == ["kit", "_beside_datastore", "KitMachine"]:  # `new_machine` gives a datastore a factory for it
+        return HEIGHT["_new_machine"]
     return HEIGHT.get(names[0], HEIGHT["__init__"])
 
 
@@ -171,7 +173,7 @@ def importers_of(package):
 
 
 def test_neither_kind_of_class_imports_the_other():
-    assert importers_of("_deterministic") == {"_conversion", "_new_machine", "testing"}
+    assert importers_of("_deterministic") == {"_conversion", "_new_machine", "kit", "testing"}
     assert importers_of("_datastore") == {
         "__init__",
         "_admin",
@@ -179,6 +181,7 @@ def test_neither_kind_of_class_imports_the_other():
         "_new_machine",
         "_node",
         "cli",
+        "kit",
         "testing",
     }
 

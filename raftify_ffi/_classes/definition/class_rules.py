@@ -10,6 +10,7 @@ from ..._tables.changes import Changes
 from ..._tables.field import TableType
 from ..._tables.index_markers import Index
 from ..._values.constraints.declared import Scope
+from ..._values.types.annotations import Kind
 from .atomic_classes import check_atomic_fields
 from .datastore_hints import Benefit
 from .interface import Interface
@@ -70,6 +71,13 @@ class ClassRules:
                 f"{table.where} has {indexes[0]!r}, but only a datastore can have indexes; keep a second table whose "
                 "keys are those values"
             )
+
+    def add_outbox(self, cls: type[Any], field: str, annotation: Any) -> Kind:
+        """Gives the class its `Outbox`, and returns the type of the jobs. Raises `TypeError` if it cannot have one."""
+        raise TypeError(
+            f"{cls.__name__}.{field} is an Outbox, which only a Datastore can have; declare a field `queues: kit.Queues`, "
+            "and call `self.queues.put(…)`"
+        )
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         """Raises `TypeError` if the class cannot have these fields or markers."""

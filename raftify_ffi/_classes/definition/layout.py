@@ -70,6 +70,8 @@ class Layout:
     marks_alarm_handler: bool
     #: The first version whose commands are transactions, or None if the class is not atomic.
     atomic_since: int | None
+    #: The type of the jobs of each `Outbox`.
+    outboxes: dict[str, Kind]
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)
 

@@ -39,6 +39,7 @@ from .format_markers import Added, Derived, Removed
 from .interface import ALARM_HANDLER, LIBRARY, Interface
 from .layout import Layout, Marked, Part, needs_no_arguments
 from .methods import ACTIVATION_VERSION, Command, Method
+from .outboxes import outbox_class
 from .signature import Signature, analyze_type_of
 from .transactions import Transactions, transactions_of
 from .upgrades import check_upgrade, wrong_before
@@ -171,6 +172,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     removed: dict[str, range] = {}
     derived: dict[str, Callable[[], Any]] = {}
     tables: dict[str, TableType] = {}
+    outboxes: dict[str, Kind] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -191,6 +193,9 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             added[field] = marker
         annotation, indexes = split_indexes(annotation)
         reject_misplaced_index(where, annotation)
+        if outbox_class(without_alias(annotation)) is not None:
+            outboxes[field] = cls.__raftify_rules__.add_outbox(cls, field, without_alias(annotation))
+            continue
         if (part := _part(where, field, annotation)) is not None:
             if field in removed:
                 raise TypeError(f"{where}: a library format can remove the fields of a part, but not the part")
@@ -249,7 +254,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         marks[atomic_since] = f"`atomic=` of {cls.__name__}"
     layout = Layout(
         fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
-        _marks_alarm_handler(cls), atomic_since,
+        _marks_alarm_handler(cls), atomic_since, outboxes,
     )  # fmt: skip
     cls.__raftify_rules__.check_layout(cls, layout)
     return layout

@@ -8,6 +8,7 @@ import math
 import time
 import traceback
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, Final
 
 from ..._apply.host_faults import is_from_signal_handler
@@ -16,13 +17,15 @@ from ..._classes.definition.interface import ALARM_HANDLER
 from ..._classes.definition.signature import Signature, wrong_call
 from ..._classes.timed import Timed
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment
-from ..._errors import QuotaExceeded, Refused
-from ..._formats import ADMIN_PREFIX
-from ..._machine.dispatch import Dispatcher
+from ..._errors import OLDER_RELEASE, OTHER_RELEASE, QuotaExceeded, Refused
+from ..._formats import ADMIN_PREFIX, HOSTED_KIT_FORMAT
 from ..._machine.large_calls import checked_growth
 from ..._machine.view import MachineView
 from ..._model.prepare import WAIT, PrepareBatch, Verdict
 from ..admin.repair_run import repair_too_large, run_repair
+from ..kit.interface import KitBatch
+from ..kit.routing import is_kit_command, needs_newer_format
+from ..kit.slot import KitSlot
 from ..state.binding import ALARMS, Binding
 from ..state.log_entries import Entry, PassTime, encode_entry
 from .alarm_run import AlarmRun
@@ -48,14 +51,15 @@ class BatchRun:
         self,
         machine: MachineView,
         binding: Binding,
-        dispatcher: Dispatcher,
+        kit: KitSlot,
         batch: PrepareBatch,
         last_index: int,
         schema: bytes | None,
     ) -> None:
         self._machine = machine
         self._binding = binding
-        self._dispatcher = dispatcher
+        self._dispatcher = machine.dispatcher
+        self._kit = kit
         self._batch = batch
         self._last_index = last_index
         self.schema = schema
@@ -101,6 +105,8 @@ class BatchRun:
     # ---- commands ----------------------------------------------------------------------------------------------------
 
     def _verdict(self, call: bytes) -> Verdict:
+        if is_kit_command(call):
+            return self._judge_kit_call(call)
         if len(call) >= self._machine.judged_command_size:
             try:
                 checked_growth(self._machine, call)
@@ -159,6 +165,8 @@ class BatchRun:
             return None
         if (objection := self.quota.objection(growth, len(data))) is not None:
             return objection
+        if entry.jobs and (objection := self._kit_batch.admit_jobs(self.draft.jobs)) is not None:
+            return objection
         self.count(entry, growth)
         return self.accept(data)
 
@@ -199,7 +207,20 @@ class BatchRun:
         if draft.alarms:
             entry.alarms += draft.alarms
             growth += self.quota.growth_of_alarms(draft.alarms)
+        if draft.jobs:
+            growth += self._add_jobs(entry)
         return entry, math.ceil(growth)
+
+    def _add_jobs(self, entry: Entry) -> int:
+        jobs = self.draft.jobs
+        if self._batch.format < HOSTED_KIT_FORMAT:
+            raise needs_newer_format(f"{self.draft.where} was undone, because its jobs need", OTHER_RELEASE)
+        for name, text in self._binding.unusable_outboxes.items():
+            if any(job.outbox == name for job in jobs):
+                raise Refused(text, code=OTHER_RELEASE)
+
+        entry.jobs = tuple(job.call for job in jobs)
+        return sum(job.growth for job in jobs)
 
     def _add_fields(self, entry: Entry) -> int:
         draft = self.draft
@@ -240,6 +261,24 @@ class BatchRun:
             if _interrupts_node(other):
                 raise
             return Rejection(f"{type(error).__qualname__}: (str() failed on this exception)", error)
+
+    # ---- the kit -----------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _kit_batch(self) -> KitBatch:
+        return self._kit.load().judge_batch(self._batch)
+
+    def _judge_kit_call(self, call: bytes) -> Verdict:
+        """Every node runs it, so it is logged as it is."""
+        if self._batch.format < HOSTED_KIT_FORMAT:
+            return needs_newer_format("a datastore serves the kit only in", OLDER_RELEASE)
+
+        self.begin_call("a call of the kit")
+        verdict, growth = self._kit_batch.judge_call(call, self.quota.growth)
+        if verdict is call:
+            self.quota.add(growth, ())
+            self._last_index += 1
+        return verdict
 
 
 def _interrupts_node(error: BaseException) -> bool:

@@ -17,6 +17,7 @@ from ..._tables.field import TableBackedMapping
 from ..._tables.typed import Table
 from ..._util.blame import blame
 from ..._values.codec.compare import is_immutable
+from ..kit.jobs import Job
 from ..rows.row_type import RowType
 from ..state.contents import apply_change
 from ..state.log_entries import AlarmChange
@@ -28,6 +29,8 @@ from .table_draft import UNENCODED, TableDraft
 _ASSIGNED_SAMPLE_INTERVAL: Final = 16
 #: Immutable rows are held in up to this share of the memory. Further ones are decoded at each read.
 _IMMUTABLE_SHARE: Final = 1 / 4
+#: A job needs at most this many times the bytes of its call.
+_JOB_COPIES: Final = 8
 
 #: Takes the name of a command, the state and its earlier attributes. Raises for an invalid field.
 CheckFields = Callable[[str, Any, dict[str, Any]], None]
@@ -58,6 +61,7 @@ class Draft:
         #: Its changes of the alarms: on a node, and as functions for ordinary `Alarms`.
         self.alarms: list[AlarmChange] = []
         self.postponed: list[Callable[[], None]] = []
+        self.jobs: list[Job] = []
         #: Each table that has been copied for a field, with the copy. None in place of a copy means that it was replaced.
         self.copies: list[tuple[TableDraft, TableDraft | None]] = []
         #: It is raised at the end, even if the command catches it.
@@ -168,6 +172,7 @@ class Draft:
         self.tables.clear()
         self.alarms.clear()
         self.postponed.clear()
+        self.jobs.clear()
         self.copies.clear()
         self._unmeasured.clear()
         self.rejection = self.watched_rows = self.budget = None
@@ -192,6 +197,12 @@ class Draft:
     def reject(self, error: Exception) -> Exception:
         self.rejection = self.rejection or error
         return error
+
+    def put_job(self, job: Job) -> None:
+        self.jobs.append(job)
+        self.mutable_bytes += _JOB_COPIES * len(job.call)
+        if self.mutable_bytes > self._memory.limit:
+            raise self.reject(rows_too_large(self.where, self._memory.limit))
 
     def before_pass_time(self) -> None:
         raise TypeError(f"{self.where} was undone, because it calls pass_time; set an alarm with no delay instead")

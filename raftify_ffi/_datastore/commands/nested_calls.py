@@ -59,6 +59,7 @@ class OpenDraft(Protocol):
     tables: dict[int, TableDraft]
     alarms: list[Any]
     postponed: list[Any]
+    jobs: list[Any]
     copies: list[Any]
     calls: list[NestedCall]
     mutable_bytes: int
@@ -106,7 +107,7 @@ class NestedCall:
         self._draft = draft
         self._method = method
         self._attributes = draft.attributes.copy()
-        self._lengths = len(draft.alarms), len(draft.postponed), len(draft.copies)
+        self._lengths = len(draft.alarms), len(draft.postponed), len(draft.jobs), len(draft.copies)
         self._objects = SavedContents()
         #: This call's part of the method's budget.
         self._spent = 0
@@ -193,8 +194,8 @@ class _NestedCommand(NestedCall):
                 call._keys.popitem()
 
         restore_attributes(draft.attributes, self._attributes)
-        alarms, postponed, copies = self._lengths
-        del draft.alarms[alarms:], draft.postponed[postponed:], draft.copies[copies:]
+        alarms, postponed, jobs, copies = self._lengths
+        del draft.alarms[alarms:], draft.postponed[postponed:], draft.jobs[jobs:], draft.copies[copies:]
         draft.mutable_bytes, draft.immutable_bytes = self._held_bytes
 
 
@@ -216,6 +217,8 @@ class _NestedQuery(NestedCall):
             raise self._write_error(f"{type(draft.state).__name__}.{name}")
         if (len(draft.alarms), len(draft.postponed)) != self._lengths[:2]:
             raise self._write_error("the alarms")
+        if len(draft.jobs) != self._lengths[2]:
+            raise self._write_error(f"{type(draft.state).__name__}.{draft.jobs[-1].outbox}")
 
         changed = self._objects.changed()
         is_in_budget = self._budget.spent[self._method] < _BUDGET_ITEMS + self._spent

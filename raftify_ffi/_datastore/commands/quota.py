@@ -30,7 +30,7 @@ class BatchQuota:
         self._disk = batch.disk
         #: The batch ends once its entries have this size, so that each command has nearly all of the disks' room.
         self.max_batch_bytes = sys.maxsize if batch.disk is None else max(batch.disk.for_growth // 8, _MIN_BATCH_BYTES)
-        self._growth = 0
+        self.growth = 0
         #: The committed size, once the quota has been read.
         self._size: int | None = None
         #: The alarms that these commands have set or cancelled, each with whether it is set now.
@@ -56,7 +56,7 @@ class BatchQuota:
             return None
         if self._is_full:
             return FULL
-        if self._growth + growth <= _UNCHECKED_GROWTH_BYTES:
+        if self.growth + growth <= _UNCHECKED_GROWTH_BYTES:
             return None
 
         if self._size is None:
@@ -65,11 +65,11 @@ class BatchQuota:
         quota = self._machine.size.limit
         if quota is None or not self._machine.size.is_enforced:
             return None
-        limit = Limit("", quota, self._size + self._growth)
+        limit = Limit("", quota, self._size + self.growth)
         return None if limit.has_room(growth) else limit.error(growth, 0)
 
     def add(self, growth: int, alarms: Iterable[AlarmChange]) -> None:
-        self._growth += growth
+        self.growth += growth
         if alarms:
             self.changed_alarms |= _final_states(alarms)
 

@@ -34,6 +34,7 @@ class DatastoreTransactions(Transactions):
             if change is not None:
                 apply_change(table, change)
         draft.attributes.update(attributes)
+        state.raft._jobs += draft.jobs
         return result
 
     def _problem_of(self, name: str, value: Any, format: int) -> str:

@@ -29,6 +29,8 @@ class _Machine(Protocol):
 
     def query(self, data: bytes, ended: Ended = None, frozen: FrozenState | None = None) -> bytes: ...
 
+    def kit_for_query(self, data: bytes) -> object | None: ...
+
     def state_size(self) -> int: ...
 
 
@@ -48,6 +50,9 @@ class QueryIsolation(Isolation[FrozenState]):
         self._kept: dict[FrozenState, _Kept] = {}
 
     # ---- queries -----------------------------------------------------------------------------------------------------
+
+    def covers(self, query: bytes) -> bool:
+        return self._machine.kit_for_query(query) is None
 
     def current(self) -> FrozenState | None:
         if self._current is None:

@@ -61,7 +61,7 @@ class Merged(NamedTuple):
 
 def merge(recorded: Schema, own: OwnSchema) -> Merged:
     """What is recorded never changes, so the first default of a field wins."""
-    old_fields, new_fields = _by_name(recorded.fields), _by_name(own.schema.fields)
+    old_fields, new_fields = (_by_name(one.fields + one.outboxes) for one in (recorded, own.schema))
     fields, differences = [], []
     added, missing = [], []
 
@@ -82,7 +82,8 @@ def merge(recorded: Schema, own: OwnSchema) -> Merged:
     if added and missing:
         text = _rename_text(own.class_name, added, missing)
         differences.append(Difference(Edit.POSSIBLE_RENAME, tuple(added), text, tuple(missing)))
-    return Merged(Schema(fields), differences)
+    outboxes = [one for one in fields if one.is_outbox]
+    return Merged(Schema([one for one in fields if not one.is_outbox], outboxes), differences)
 
 
 def covers(recorded: list[Member], own: list[Member]) -> bool:
@@ -94,7 +95,7 @@ def covers(recorded: list[Member], own: list[Member]) -> bool:
 
 def as_recorded(schema: Schema) -> Schema:
     """Removes what concerns only this release."""
-    return Schema([_plain_field(one) for one in schema.fields])
+    return Schema(list(map(_plain_field, schema.fields)), list(map(_plain_field, schema.outboxes)))
 
 
 def _plain_field(field: Field) -> Field:
@@ -125,7 +126,7 @@ class _FieldMerger:
         return edit
 
     def note_added(self, where: str, field: Field) -> Edit:
-        if field.is_table or _can_be_absent(field):
+        if field.is_table or field.is_outbox or _can_be_absent(field):
             return self._note(Edit.ADDED, f"{where} was added")
         return self._note(Edit.NO_DEFAULT, f"{where} was added without a constant default")
 

@@ -11,6 +11,7 @@ from ..._classes.snapshot.framing import DATASTORE_KEY
 from ..._errors import FormatTooNew, WrongDirectory
 from ..._machine.class_facts import ClassFacts, TimedParts
 from ..commands.alarm_run import has_alarm_handler
+from ..kit.routing import RENEWAL_PREFIXES
 from ..state.binding import ALARMS
 from ..state.schema import Schema, own_schema, schema_of
 from .advice import unconverted_text, version_without_migration_text
@@ -32,6 +33,7 @@ def datastore_facts(facts: ClassFacts, datastores: dict[int, Interface]) -> Clas
         possible_hashes={**facts.possible_hashes, **{number: frozenset((one,)) for number, one in hashes.items()}},
         hash_prefixes={version: _identity_of(one) for version, one in datastores.items()},
         timed={**facts.timed, **unhandled},
+        renewal_prefixes=tuple(sorted({*facts.renewal_prefixes, *RENEWAL_PREFIXES})),
     )
 
 
@@ -60,7 +62,7 @@ def _digest(value: Any, digits: int) -> str:
 
 
 def _with_defaults(interface: Interface) -> Schema:
-    return as_recorded(own_schema(interface.cls).schema)
+    return Schema(as_recorded(own_schema(interface.cls).schema).fields)  # a migration leaves the jobs alone
 
 
 def _types_of(interface: Interface) -> list[Any]:

@@ -44,6 +44,8 @@ class Binding:
         self.schema = contents.schema
         #: The types of the usable fields that are not tables.
         self.field_types: dict[str, RowType] = {}
+        #: The error for each outbox whose recorded type conflicts with this release's.
+        self.unusable_outboxes: dict[str, str] = {}
         self.new_draft: NewDraft = draft_for([])
         #: The name of each command in the log, by its function.
         self.command_names = {signature.function: name for name, signature in layout.commands.items()}
@@ -63,7 +65,8 @@ class Binding:
         recorded = {field.name for field in self.contents.schema.fields}
         self.schema = Schema([field for field in merged.fields if field.name in recorded or field.name not in unusable])
         self.field_types, self._defaults = {}, {}
-        attributes = {name: self._unusable(name, text) for name, text in unusable.items()}
+        self.unusable_outboxes = {name: text for name, text in unusable.items() if name in self._layout.outboxes}
+        attributes = {name: self._unusable(name, unusable[name]) for name in unusable.keys() - self.unusable_outboxes}
 
         for field in merged.fields:
             if field.name in unusable or field.name not in self._layout.fields:

@@ -2,10 +2,9 @@
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from ..._machine.digest.canonical_values import Canonicalizer
-from ..._machine.digest.state_walk import Fetch, StateWalk
+from ..._machine.digest.state_walk import Fetch
 from ..._tables.byte_table import ByteTable
 from ..._tables.keys import key_codec_for_text
 from ..._values.types.stored_types import Field, type_text
@@ -15,16 +14,8 @@ from .contents import Contents
 _ALARM_FIELDS: Final = ("fresh", "passed", "shortest", "term", "times", "told")
 
 
-def contents_walk(name: str, contents: Contents) -> StateWalk:
-    return StateWalk(Canonicalizer({}), _places_of(name, contents))
-
-
-def stored_values(name: str, contents: Contents) -> dict[str, Any]:
+def places_of(name: str, contents: Contents) -> dict[str, Fetch]:
     """Returns everything that nodes compare, by its place in the class with this name."""
-    return {place: fetch() for place, fetch in _places_of(name, contents).items()}
-
-
-def _places_of(name: str, contents: Contents) -> dict[str, Fetch]:
     fields: dict[str, Fetch] = {f"the schema of {name}": lambda: contents.encoded_schema}
     for field in contents.schema.fields:
         if field.is_table:

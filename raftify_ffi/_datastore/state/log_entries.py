@@ -4,6 +4,7 @@ from typing import Final
 
 import msgspec
 from msgspec import msgpack
+from msgspec.structs import astuple
 
 from ..._formats import INTERNAL_PREFIX
 
@@ -70,6 +71,8 @@ class Entry(_Array):
     schema: bytes | None = None
     #: The version of the leader's state. The log does not say otherwise whether a migration has succeeded.
     version: int = 0
+    #: The kit's calls that put the command's jobs. An entry without any lacks this item.
+    jobs: tuple[bytes, ...] = ()
 
 
 #: It has room for a typical entry.
@@ -82,7 +85,7 @@ decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
 def encode_entry(entry: Entry) -> bytes:
     """Raises `MemoryError` where msgspec's `encode` would crash (`large_values.py`)."""
     buffer = bytearray(_BLANK_ENTRY)
-    _encode_into(entry, buffer, len(ENTRY_PREFIX))
+    _encode_into(entry if entry.jobs else astuple(entry)[:-1], buffer, len(ENTRY_PREFIX))
     return buffer.take_bytes()
 
 

@@ -25,13 +25,25 @@ from ..._values.types.converted_types import MemberLiteral, WrappedType
 from ..._values.types.defaults import constant_default
 from ..._values.types.json_type import JsonType
 from ..._values.types.records import class_of
-from ..._values.types.stored_types import NONE, RECORD, TABLE, VALUES, VARIABLE_TUPLE, Field, Member, sorted_values
+from ..._values.types.stored_types import (
+    NONE,
+    OUTBOX,
+    RECORD,
+    TABLE,
+    VALUES,
+    VARIABLE_TUPLE,
+    Field,
+    Member,
+    sorted_values,
+)
 from ..._values.types.type_info import COLLECTION_TYPES, SCALAR_NAMES, ModelType, annotation_of, flattened
 from ..._values.types.type_text import FLAG_NAME
 
 
-class Schema(msgspec.Struct):
+class Schema(msgspec.Struct, omit_defaults=True):
     fields: list[Field]
+    #: They have no data in the datastore itself.
+    outboxes: list[Field] = []
 
 
 class OwnSchema(msgspec.Struct):
@@ -61,7 +73,12 @@ def own_schema(cls: type[Any]) -> OwnSchema:
             default = constant_default(default, declared.default_factory)
             data = _Describer(has_defaults=True).encoded(layout.fields[name].info, default)
             fields[name] = replace(fields[name], default=fields[name].default or data)
-    return OwnSchema(cls.__name__, Schema(list(fields.values())), cls.__raftify_retired__)
+
+    describer = _Describer(has_defaults=True, has_class_names=True)
+    outboxes = [
+        Field(name, [Member(OUTBOX, [describer.members(kind.info)])]) for name, kind in sorted(layout.outboxes.items())
+    ]
+    return OwnSchema(cls.__name__, Schema(list(fields.values()), outboxes), cls.__raftify_retired__)
 
 
 def members_of(info: seen.Type) -> list[Member]:

@@ -16,6 +16,9 @@ from ..._context.moment import Moment
 from ..._tables.byte_table import ByteTable
 from ..._tables.field import PIECE_ENTRIES, pieces
 from ..._util.allocator import check_headroom
+from ..._util.collector import without_collections
+from ..kit.interface import KitReading
+from ..kit.slot import KitSlot
 from .contents import Contents
 from .schema import Schema, decode_schema
 
@@ -53,8 +56,15 @@ class _AlarmTimes(_Row, tag="times"):
     alarms: dict[str, float]
 
 
+class _KitChunk(_Row, tag="kit"):
+    """The next bytes of the kit's own state."""
+
+    data: bytes
+
+
+END_ROW: Final = row(msgpack.encode(None))
 decode_row: Final = msgpack.Decoder(
-    SchemaRow | FieldRow | TableRows | _Clock | _FreshAlarms | _AlarmTimes | None
+    _KitChunk | SchemaRow | FieldRow | TableRows | _Clock | _FreshAlarms | _AlarmTimes | None
 ).decode
 
 
@@ -62,7 +72,10 @@ decode_row: Final = msgpack.Decoder(
 
 
 def capture(contents: Contents, format: int, facts: dict[str, Any]) -> Iterator[bytes]:
-    """Copies the state immediately, and encodes it as the iterator is consumed. `facts` are the keys of the head."""
+    """Copies the state immediately, and encodes it as the iterator is consumed. `facts` are the keys of the head.
+
+    The rows of the kit and `END_ROW` must follow.
+    """
     alarms = contents.alarms
     first_rows = [
         [MAGIC, format, {**facts, "fields": {}, "commands": {}, DATASTORE_KEY: True}],
@@ -84,7 +97,6 @@ def _values(
     for name in sorted(tables):
         steps = ((key, data, len(key) + len(data)) for key, data in tables.pop(name).scan())
         yield from (TableRows(name, piece) for piece in pieces(steps) if piece)
-    yield None
 
 
 def _in_pieces(alarms: dict[str, Any]) -> Iterator[dict[str, Any]]:
@@ -93,11 +105,17 @@ def _in_pieces(alarms: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield piece
 
 
-async def paced(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+async def with_kit(rows: Iterator[bytes], kit: AsyncIterator[bytes] | None) -> AsyncIterator[bytes]:
+    """Yields a whole state in short steps."""
     pacer = Pacer()
-    for chunk in chunks:
+    for chunk in rows:
         yield chunk
         await pacer.rest()
+
+    if kit is not None:
+        async for chunk in kit:
+            yield row(msgpack.encode(_KitChunk(chunk)))
+    yield END_ROW
 
 
 # ---- reading ---------------------------------------------------------------------------------------------------------
@@ -120,8 +138,11 @@ def first_schema(start: bytes, rest: Iterator[bytes]) -> Schema:
 class ContentsReader:
     """Parses a state from chunks of any size. It skips the head, which the caller has checked."""
 
-    def __init__(self, moment: Moment) -> None:
+    def __init__(self, moment: Moment, kit: KitSlot) -> None:
         self._moment = moment
+        self._kit = kit
+        #: None unless the state has the kit's.
+        self.kit_reading: KitReading | None = None
         self._buffer = bytearray()
         self._contents: Contents | None = None
         self._has_head = False
@@ -171,6 +192,9 @@ class ContentsReader:
             contents.alarms.fresh.update(value.alarms)
         elif isinstance(value, _AlarmTimes):
             contents.alarms.times.update(value.alarms)
+        elif isinstance(value, _KitChunk):
+            self.kit_reading = self.kit_reading or self._kit.load().new_reading()
+            yield from without_collections(self.kit_reading.take(value.data))
         elif value is None:
             self._has_ended = True
             yield from contents.alarms._finish_loading()

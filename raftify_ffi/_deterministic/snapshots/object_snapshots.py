@@ -49,30 +49,30 @@ class ObjectSnapshots:
         )
 
     def restore(self, data: bytes) -> None:
-        reading = self._new_reading()
+        reading = self.new_reading()
         for _ in reading.take(data):
             pass
-        self._install(reading)
+        self.install(reading)
 
     async def restore_chunks(self, chunks: Any) -> None:
         machine = self._machine
-        reading = self._new_reading()
+        reading = self.new_reading()
         async with machine.work.install():
             await reading.take_all(chunks)
             if reading.is_empty:
                 return
             await machine.node_host.code_checks.check_snapshot(reading.interface.version)
-            self._install(reading)
+            self.install(reading)
 
     async def reload(self, read_back: ReadBack) -> None:
         machine = self._machine
         chunks = await captured(read_back, machine.state, machine.index, machine.moment.now, machine.versions)
-        reading = self._new_reading()
+        reading = self.new_reading()
         await reading.take_all(chunks)
         machine.remove_undeclared()
         self._replace_state(reading)
 
-    def _new_reading(self) -> Reading:
+    def new_reading(self) -> Reading:
         return Reading(self._machine.declared, self._machine.moment)
 
     def _replace_state(self, reading: Reading) -> None:
@@ -99,7 +99,7 @@ class ObjectSnapshots:
         machine.enter(interface, state)
         machine.size.reset(reading.size)
 
-    def _install(self, reading: Reading) -> None:
+    def install(self, reading: Reading) -> None:
         """Replaces the state with a snapshot or an initial state that has been read."""
         machine = self._machine
         if reading.head is not None:

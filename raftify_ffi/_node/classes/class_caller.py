@@ -49,6 +49,7 @@ class _QueryRoute:
     prefix: bytes
     write: Callable[[tuple[Any, ...], dict[str, Any]], bytes]
     result: Callable[[bytes], Any]
+    is_isolated: bool
 
 
 class ClassCaller(NodeCaller):
@@ -63,6 +64,9 @@ class ClassCaller(NodeCaller):
     def state(self) -> Any:
         """It becomes a different object when a new version is activated."""
         return self._machine.state
+
+    def monitored_state(self) -> Any:
+        return self._machine.monitored_state()
 
     async def _with_state(self, timeout: Timeout) -> tuple[RunningNode, Timeout]:
         """Like `opened`, but also waits for the initial state, which comes from the log."""
@@ -109,6 +113,7 @@ class ClassCaller(NodeCaller):
         return self._route(machine, method, path), timeout
 
     def _route(self, machine: Machine, method: Method[Any, Any, Any], path: Path | None) -> Route:
+        machine = machine.machine_for(method, path is not None)
         interface = machine.interface
         if path is None:
             signature, prefix = _look_up(machine, method)
@@ -148,9 +153,10 @@ class ClassCaller(NodeCaller):
             _, timeout = await self._with_state(timeout)
 
         while True:
-            route = machine.query_routes.get(method if path is None else (method, path.data))
-            if route is None:
-                route = _query_route(machine, method, path)
+            key = method if path is None else (method, path.data)
+            if (route := machine.query_routes.get(key)) is None:
+                owner = machine.machine_for(method, path is not None)
+                route = owner.query_routes.get(key) or _query_route(owner, method, path)
             try:
                 data = route.write(arguments, named)
             except InvalidArgument as error:
@@ -174,7 +180,7 @@ class ClassCaller(NodeCaller):
         if queries is None or queries.node is not self.running or asyncio._get_running_loop() is not queries.node.home:
             return self._run_query_at_home(route, data, timeout)
         timeout_ms = DEFAULT_MS if timeout is DEFAULT else milliseconds(timeout)
-        return queries.put(route.work, route.name, route.prefix, data, timeout_ms)
+        return queries.put(route.work, route.name, route.prefix, data, timeout_ms, route.is_isolated)
 
     async def _run_query_at_home(self, route: _QueryRoute, data: bytes, timeout: Timeout) -> bytes | None:
         """Waits for the node to open, and moves to its event loop."""
@@ -236,7 +242,9 @@ def _query_route(machine: Machine, query: Query[Any, Any, Any], path: Path | Non
     work = partial(answer_local_query, machine, interface, method)
     encoded_path = suffix_of(path)
     prefix = msgspec.msgpack.encode((signature.where, encoded_path))
-    route = _QueryRoute(interface, work, signature.where, prefix, signature.write, result)
+    route = _QueryRoute(
+        interface, work, signature.where, prefix, signature.write, result, machine.isolation is not None
+    )
     routes.keep(query if path is None else (query, path.data), route, len(encoded_path))
     return route
 

@@ -15,10 +15,10 @@ from .unreported_time import FILE_NAME, UnreportedTime, load_measurements, save_
 class LeaderContact:
     """Follows the leader changes of one run of a node. Used on the home loop."""
 
-    def __init__(self, node: RunningNode, machine: Machine, directory: Path) -> None:
+    def __init__(self, node: RunningNode, machine: Machine, directory: Path, file_name: str = FILE_NAME) -> None:
         self._node = node
-        self._directory = directory
-        self.unreported = UnreportedTime(machine, load_measurements(directory))
+        self._directory, self._file_name = directory, file_name
+        self.unreported = UnreportedTime(machine, load_measurements(directory, file_name))
         self._leader_id: int | None = None
         #: The node holds its streams only weakly.
         self._events: EventStream = node.event_stream(self._on_event)
@@ -48,13 +48,13 @@ class LeaderContact:
 
         try:
             async with asyncio.timeout(timeout):
-                await in_thread(partial(save_measurements, self._directory, measurements))
+                await in_thread(partial(save_measurements, self._directory, measurements, self._file_name))
         except FileNotFoundError:
             return  # the directory has been removed, so no later start could use the file
         except (TimeoutError, OSError, RuntimeError) as error:  # RuntimeError if no thread can be started
             text = "cannot write %s, so alarms may be up to %.1f s late: %r. Check the disk"
             late = max(one.seconds for one in measurements)
-            self._node.log.warning(text, self._directory / FILE_NAME, late, error)
+            self._node.log.warning(text, self._directory / self._file_name, late, error)
 
 
 def silence_of(leader_id: int, status: Status) -> float:

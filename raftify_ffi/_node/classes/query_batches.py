@@ -37,7 +37,9 @@ class QueryBatches:
         #: The queries that wait for each barrier.
         self._waiting: dict[Barrier, list[Query]] = {}
 
-    def put(self, work: Work, method: str, prefix: bytes, data: bytes, timeout_ms: int) -> asyncio.Future[bytes | None]:
+    def put(
+        self, work: Work, method: str, prefix: bytes, data: bytes, timeout_ms: int, is_isolated: bool
+    ) -> asyncio.Future[bytes | None]:
         """Returns a future for the result of `work`, which runs once all previously acknowledged writes are applied."""
         loop = self.node.home
         barrier = self._readers.next_barrier(timeout_ms)
@@ -51,7 +53,11 @@ class QueryBatches:
             queries = self._waiting[barrier] = []
 
         future: asyncio.Future[bytes | None] = loop.create_future()
-        queries.append(Query(work, method, prefix, data, self._threads.environment, future, copy_context()))
+        queries.append(
+            Query(
+                work, method, prefix, data, self._threads.environment, future, copy_context(), is_isolated=is_isolated
+            )
+        )
         return future
 
     def _barrier_ended(self, barrier: Barrier, limit: float | None, passed: asyncio.Future[None]) -> None:

@@ -64,7 +64,7 @@ async def monitor_size(node: RunningNode, machine: Machine) -> None:
             is_fast = False
         if (limit := size.limit) is None:
             continue
-        estimate = size.estimate()
+        estimate = machine.state_size()
         is_full = size.is_enforced and estimate >= limit - 1
         if estimate >= limit * WARNING_FRACTION and now - warned_at >= _WARNING_INTERVAL_S:
             quota = node.status().quota

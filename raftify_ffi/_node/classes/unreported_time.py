@@ -141,17 +141,17 @@ def has_fresh_alarms(part: Timed) -> bool:
     return bool(part.alarms.fresh or (own is not None and own.fresh))
 
 
-def load_measurements(directory: Path) -> list[Measurement]:
+def load_measurements(directory: Path, name: str = FILE_NAME) -> list[Measurement]:
     """Returns nothing if the file is missing or damaged, which only makes alarms late."""
     try:
-        return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=list[Measurement])
+        return msgspec.json.decode((directory / name).read_bytes(), type=list[Measurement])
     except OSError, ValueError, RecursionError, msgspec.MsgspecError:
         return []
 
 
-def save_measurements(directory: Path, measurements: list[Measurement]) -> None:
+def save_measurements(directory: Path, measurements: list[Measurement], name: str = FILE_NAME) -> None:
     """Raises `OSError`. It needs no sync, because an older file stays true: it names the reports that it refers to."""
-    temporary = (directory / FILE_NAME).with_suffix(".new")
+    temporary = (directory / name).with_suffix(".new")
     temporary.touch(0o600)
     temporary.write_bytes(msgspec.json.encode(measurements))
-    temporary.replace(directory / FILE_NAME)
+    temporary.replace(directory / name)

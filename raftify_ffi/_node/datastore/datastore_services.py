@@ -6,13 +6,17 @@ is checked when the node has caught up.
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from ..._apply.applier import Applier
 from ..._bridge.stored_version import StoredVersion, stored_version
 from ..._datastore.machine import DatastoreMachine
 from ..._datastore.state.schema_file import load_schema
 from ..._errors import RaftError, StorageError, WrongDirectory, plain_copy
+from ..._ffi.node import NativeNode
+from ..._ffi.node_status import NativeStatus
 from ..._ffi.offline import inspect
 from ..._util.threads import in_thread
 from ..classes.class_services import ClassServices
@@ -21,6 +25,7 @@ from ..leadership import Member
 from ..node_caller import NodeCaller
 from ..services import NodeAccess
 from .datastore_host import DatastoreHost
+from .kit_services import KitServices
 from .own_quota import watch_own_quota
 
 #: After a graceful stop, only a few of the engine's own entries follow the snapshot.
@@ -36,6 +41,7 @@ class DatastoreServices(ClassServices):
         access.node.check_before_ready = self._check_cluster
         #: The error, with its advice, with which the check of the cluster has stopped the node.
         self._refusal: WrongDirectory | None = None
+        self._kit = KitServices(access.node, machine.kit)
 
     async def open(self, directory: Path, check_free: Callable[[Path], None]) -> dict[str, object]:
         """Raises `WrongDirectory` if this release does not fit the directory."""
@@ -53,9 +59,25 @@ class DatastoreServices(ClassServices):
             self._machine.begin_start(checks_snapshot=is_snapshot_final)
         return await super().open(directory, check_free)
 
+    def attach(self, native: NativeNode, status: NativeStatus) -> None:
+        super().attach(native, status)
+        self.on_progress = partial(self._on_progress_with_kit, self.on_progress)
+
+    def _on_progress_with_kit(self, on_own_progress: Callable[[], None]) -> None:
+        self._kit.notice_reports()
+        on_own_progress()
+
     def spawn_tasks(self, raft: Member, caller: NodeCaller) -> list[asyncio.Task[None]]:
         work = watch_own_quota(self._node, self._config, self._machine.work.plan.state_quota, self._reports)
-        return [*super().spawn_tasks(raft, caller), self._node.spawn("own_quota", "the quota check", work)]
+        return [
+            *super().spawn_tasks(raft, caller),
+            self._node.spawn("own_quota", "the quota check", work),
+            self._node.spawn("kit", "the kit", self._kit.run(raft, caller)),
+        ]
+
+    async def after_stop(self, applier: Applier, timeout: float) -> None:
+        await super().after_stop(applier, timeout)
+        await self._kit.save(timeout)
 
     def _check_cluster(self) -> None:
         try:

@@ -6,6 +6,7 @@ from typing import Any, Final
 import msgspec
 
 TABLE: Final = "Table"
+OUTBOX: Final = "Outbox"
 NONE: Final = "None"
 RECORD: Final = "record"
 VALUES: Final = "values"
@@ -52,6 +53,10 @@ class Field(msgspec.Struct, omit_defaults=True):
     @property
     def is_table(self) -> bool:
         return self.type[0].kind == TABLE
+
+    @property
+    def is_outbox(self) -> bool:
+        return self.type[0].kind == OUTBOX
 
 
 def sorted_values(values: list[Any]) -> list[Any]:

@@ -20,11 +20,11 @@ from kombu.utils.compat import detect_environment
 
 from ... import Closed, RaftError, Refused, kit
 from ..._client.loop_thread import LoopThread
+from ..._errors import OLDER_RELEASE
 from ..._model.background import log_if_failed
 from ..._util.cancel_scope import cancel_all
 from ..._util.monkey_patching import handle_in_greenlet
 from ..._util.threads import tell
-from ...kit._common.library_format import OLDER_RELEASE
 from .._outages import is_unavailable
 
 logging.getLogger("raftify.celery").addFilter(handle_in_greenlet)

@@ -7,11 +7,10 @@ from typing import Any, Final
 
 from ..._calls.caller import Caller
 from ..._classes.definition.methods import Command, Method
-from ..._errors import ConnectionFailed, RaftTimeout, Refused
+from ..._errors import OLDER_RELEASE, ConnectionFailed, RaftTimeout, Refused
 from ..._ffi.timeouts import remaining
+from ..._formats import HOSTED_KIT_FORMAT
 from ..._util.backoff import Backoff
-
-OLDER_RELEASE: Final = "raftify.older_release"
 
 #: The format that added the part `_channels` to `SharedState`.
 _CHANNELS_FORMAT: Final = 2
@@ -27,6 +26,8 @@ def missing_format(method: Method[Any, Any, Any], refusal: Refused) -> int | Non
     """Returns the library format that a command needs, if the refusal may mean that it was not active."""
     if not isinstance(method, Command):
         return None
+    if refusal.code == OLDER_RELEASE:  # a datastore's leader says so
+        return HOSTED_KIT_FORMAT
     if lacks_channels(refusal):
         return _CHANNELS_FORMAT
     if method.formats is not None and (_says(refusal, "has no command") or _says(refusal, "has no part '_quotas'")):

@@ -23,11 +23,10 @@ from .messages import (
     Counts,
     JobState,
     Listed,
-    New,
-    Put,
     QueueStats,
     Receipt,
 )
+from .puts import checked_date, checked_put
 from .state import Queues
 from .timers import MAX_PAGE_ITEMS
 
@@ -105,24 +104,10 @@ class Queue[V = Any](Consumer[V]):
                 25,000 puts with a key had this queue and key, its job's number is returned, and no job is added.
             at: The date before which no worker gets the job, by the leader's clock. Use it instead of `delay`.
         """
-        if idempotency_key is not None and not text_of("idempotency_key", idempotency_key):
-            raise InvalidArgument("put(): the idempotency key must not be empty; pass None for no key")
-        job = New(self._codec.encode("put()", value), priority, time_of("delay", delay, may_be_0=True), attempts)
-        lifetime = None if ttl is None else time_of("ttl", ttl)
-        if lifetime is not None and lifetime <= job.delay:
-            raise InvalidArgument(
-                f"put(delay={delay!r}, ttl={ttl!r}): the job would expire before it is ready; the TTL includes the "
-                "delay, so it must be longer"
-            )
-        put = Put(job, lifetime, idempotency_key)
+        put = checked_put(self._codec.encode("put()", value), priority, delay, attempts, ttl, idempotency_key)
         if at is None:
             return await self._calls.put(self._name, put, self._limit)
-        if not isinstance(at, datetime) or at.utcoffset() is None or job.delay:
-            raise InvalidArgument(
-                f"put(at={at!r}, delay={delay!r}): pass either a delay, or a datetime with a time zone, such as "
-                "datetime(…, tzinfo=timezone.utc)"
-            )
-        return await self._part.call(Queues.put_job_at, self._name, put, at.timestamp())
+        return await self._part.call(Queues.put_job_at, self._name, put, checked_date(at, delay, put))
 
     async def done(self, receipt: Receipt, *, late: bool = False) -> bool:
         """Like `Job.done`, for a job that another process has taken. `receipt` is that job's `receipt`."""
