@@ -21,7 +21,7 @@ _MAX_TURN_WAIT_S: Final = 5.0
 
 
 class GivenUp(Exception):
-    """The query took too long and was abandoned. Its result is discarded."""
+    """The query took too long and was abandoned, or has ended. Its result is discarded."""
 
 
 class QueryEnvironment:

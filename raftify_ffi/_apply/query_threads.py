@@ -41,7 +41,7 @@ from .thread_limit import ThreadLimit
 
 #: How long the event loop blocks on a thread, in seconds. Most queries finish within this time.
 _BLOCKING_WAIT_S: Final = 0.005
-#: Queries that take at least this many seconds are logged.
+#: Queries that take at least this many seconds are logged, if commands must wait for them.
 _SLOW_QUERY_S: Final = 1.0
 #: The maximum number of threads. Further queries are queued.
 _MAX_THREADS: Final = 8
@@ -49,6 +49,7 @@ _MAX_THREADS: Final = 8
 _MAX_BATCH_QUERIES: Final = 256
 
 _ticket_of: Final = attrgetter("ticket")
+_begun_of: Final = attrgetter("begun")
 
 
 class _Schedule(Protocol):
@@ -184,6 +185,8 @@ class QueryThreads:
         #: Queries that run concurrently with the event loop: on the store itself, and on a frozen state.
         self.reading: set[Query] = set()
         self._isolated: set[Query] = set()
+        #: When the isolated query began that the last warning has named.
+        self._warned_of = -1.0
         #: Resolved when `reading` becomes empty.
         self._unread: asyncio.Future[None] | None = None
         self.is_stopped = False
@@ -281,6 +284,7 @@ class QueryThreads:
         if self.environment.encoding.locked():
             return  # they would wait for the turn anyway, and every further thread keeps the memory that it has freed
         if self._isolated and self.isolation is not None and not self.isolation.has_room():
+            self._warn_of_old_states()
             return
 
         if self._resume_timer is not None:
@@ -306,6 +310,16 @@ class QueryThreads:
             )
             for query in self._queue.clear():
                 query.fail(Refused(text, code="raftify.given_up", committed=False))
+
+    def _warn_of_old_states(self) -> None:
+        oldest = min(self._isolated, key=_begun_of)
+        if oldest.begun != self._warned_of:
+            self._warned_of = oldest.begun
+            text = (
+                "new queries are waiting, because running ones such as %s keep too many rows that commands have replaced; "
+                "read the data in pages, or give the node more memory"
+            )
+            self._log.warning(text, oldest.name)
 
     def _next_start(self, has_backlog: bool) -> float:
         """Returns when the next batch may start, unless a running query ends earlier."""
@@ -425,7 +439,7 @@ class QueryThreads:
             elif not query.future.done():
                 query.future.set_result(query.result)
 
-            if query.seconds >= _SLOW_QUERY_S:
+            if query.seconds >= _SLOW_QUERY_S and query.frozen is None:
                 self._log.warning("the query %s took %.1f s; %s", query.name, query.seconds, SLOW_QUERY_ADVICE)
             elif query.ticket.is_rerun and query.seconds < _BLOCKING_WAIT_S:
                 self._limit.fast_rerun_ended()

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 #: The advice included in messages about slow queries.
 SLOW_QUERY_ADVICE: Final = "have the query return only the data that you need, and process that data in the caller"
+LATE_QUERY_ADVICE: Final = f"{SLOW_QUERY_ADVICE}, or give it more time with within(seconds).call(…)"
 #: The part of its time that a query keeps for running, as in the engine's `query_line.rs`.
 _RUN_SHARE: Final = 1 / 6
 _MAX_RUN_MARGIN_S: Final = 1.0

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from .._apply.query_ticket import SLOW_QUERY_ADVICE
+from .._apply.query_ticket import LATE_QUERY_ADVICE
 from .._classes.definition.class_rules import rules_of
 from .._classes.definition.methods import Command, Query
 from .._classes.definition.replicated import interface_of, signature_of, versions_of
@@ -175,7 +175,7 @@ def late_query(error: RaftTimeout, method: Query[Any, Any, Any]) -> RaftTimeout:
     """Returns the error for a query that timed out. It names the query, and adds advice if a node had received it."""
     if type(error) is not RaftTimeout:
         return error  # there was no leader
-    advice = f"; {SLOW_QUERY_ADVICE}" if "has not replied" in str(error) else ""
+    advice = f"; {LATE_QUERY_ADVICE}" if "has not replied" in str(error) else ""
     return RaftTimeout(f"{signature_of(method).where}: {error}{advice}", retryable=error.retryable)
 
 

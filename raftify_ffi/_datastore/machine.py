@@ -284,7 +284,7 @@ class DatastoreMachine(Machine, Prepare):
                 entry = decode_entry(data)
                 if entry.version != version:
                     raise LocalFault(other_outcome_text(self.interface.name, version, entry.version))
-                isolation.before_apply(entry, len(data))
+                isolation.before_apply(entry)
                 read_sets.before_apply(contents, entry)
                 contents.apply(entry)
                 if entry.schema is not None:

@@ -6,6 +6,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import msgpack
 
+from .._apply.query import GivenUp
 from .._apply.replies import text_of
 from .._capacity.admission import Reservation
 from .._capacity.object_sizes import query_memory
@@ -82,7 +83,8 @@ def answer_local_query(
     except Refused as error:
         raise apply_error(error.to_text(), committed=False) from None
     except Exception as error:
-        machine.node_host.report_query_error(error)
+        if not isinstance(error, GivenUp):
+            machine.node_host.report_query_error(error)
         raise ApplyError(text_of(error), committed=False) from error
 
 

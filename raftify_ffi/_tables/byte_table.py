@@ -205,6 +205,9 @@ class ByteTable(TableBacked, Account):
         key = key.replace(_ZERO, b"\0")
         return key, self._large[number][key] if stored == _LARGE else stored.replace(_ESCAPE, ESCAPED_BYTE)
 
+    def page_number(self, key: bytes) -> int:
+        return bisect_right(self._bounds, key)
+
     def first_key(self) -> bytes | None:
         return _key_of(min(self._pages[0][2:-2].split(_START))) if self._length else None
 

@@ -651,7 +651,7 @@ def check_fields(state: Any, interface: Interface) -> None:
         if isinstance(state.__dict__[more[0]], _LOCK_TYPES):
             raise TypeError(
                 f"{kind}.{more[0]} is a lock, which snapshots cannot include; remove it, because a node runs one "
-                "command at a time, and makes commands wait for queries"
+                "command at a time, and a query never sees a command half done"
             )
         raise TypeError(
             f"{kind}.{more[0]} is set but not declared, so snapshots would not include it; add `{more[0]}: <type>` to "

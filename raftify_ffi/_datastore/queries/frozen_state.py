@@ -9,6 +9,7 @@ from ..._context.moment import RESERVED_ATTRIBUTE, Moment
 from ..._machine.admin_source import Source
 from ..._tables.typed import Table
 from ..state.binding import ALARMS, Binding
+from ..state.log_entries import TableChange
 from .frozen_tables import FrozenRows, FrozenTable
 lazy from ..admin.contents_source import DatastoreSource
 
@@ -129,6 +130,11 @@ class FrozenState:
         if live.fresh is frozen.fresh:
             live.fresh, live.times = live.fresh.copy(), live.times.copy()
 
+    def note_changes(self, changes: Iterable[TableChange]) -> None:
+        for change in changes:
+            if change.table in self._tables:
+                self._tables[change.table]._data.note_change(change)
+
     def separate_all(self) -> None:
         self.separate([*self._tables, ALARMS])
 
@@ -141,7 +147,7 @@ class FrozenState:
         return sum(table._data.memory() for table in self._tables.values())
 
     def own_memory(self) -> float:
-        """Returns a bound on what the binding no longer shares, apart from overwritten rows."""
+        """Returns a bound on what the binding no longer shares."""
         return sum(table._data.own_memory() for table in self._tables.values())
 
     # ---- for queries -------------------------------------------------------------------------------------------------

@@ -4,29 +4,27 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NoReturn, cast
 
+from ..._apply.query import GivenUp
 from ..._context.moment import Moment
 from ..._tables.byte_table import ByteTable, end_of_prefix
 from ..indexes.index_entries import TableIndexes
 from ..state.binding import GuardedTable
+from ..state.log_entries import TableChange
 from .read_set import Range, Space, entries_of, keys_of
 
-#: A bound on what one write leaves behind besides its row: a page, and the dict of its large values.
-_BYTES_PER_WRITE: Final = 8192
-
-
-class QueryAbandoned(BaseException):
-    """Ends a query for which no caller waits any more. Like `CancelledError`, it passes `except Exception`."""
+#: What a write leaves behind: a page with the dict of its large values, the record of its key, and two pages of each index.
+_PAGE_BYTES: Final = 6144
+_KEY_BYTES: Final = 150
+_INDEX_BYTES: Final = 4096
 
 
 class _DroppedPages:
-    def __len__(self) -> NoReturn:
-        raise QueryAbandoned("a table can only be used until its query ends or is abandoned; read `raft.store` instead")
+    """Stands in for the lists of a table."""
 
-    def __getattr__(self, name: str) -> NoReturn:
-        self.__len__()
+    def __len__(self, *_: object) -> NoReturn:
+        raise GivenUp("this table belongs to a query that has ended; each query must read the tables of its own `self`")
 
-    def __getitem__(self, position: Any) -> NoReturn:
-        self.__len__()
+    __getitem__ = __iter__ = copy = __len__
 
 
 _DROPPED: Final[Any] = _DroppedPages()
@@ -35,7 +33,7 @@ _DROPPED: Final[Any] = _DroppedPages()
 class FrozenRows(ByteTable):
     """The entries that a table or an index has now. `separate` must precede its next write, unless this is dropped."""
 
-    __slots__ = ("_key_space", "_live", "_moment", "_size", "_space")
+    __slots__ = ("_changed_keys", "_changed_pages", "_key_space", "_left_behind", "_live", "_moment", "_size", "_space")
 
     def __init__(self, moment: Moment, live: ByteTable, *, is_index: bool = False) -> None:
         self.share_pages_of(live)
@@ -44,6 +42,10 @@ class FrozenRows(ByteTable):
         self._moment = moment
         self._space = entries_of(live)
         self._key_space = self._space if is_index else keys_of(live)
+
+        self._changed_keys: set[bytes] = set()
+        self._changed_pages: set[int] = set()
+        self._left_behind = 0.0
 
         indexes = cast("TableIndexes | None", live.observer)
         self.observer = indexes and indexes.drafted(partial(FrozenRows, moment, is_index=True))
@@ -56,6 +58,21 @@ class FrozenRows(ByteTable):
         for rows in self._with_indexes():
             rows._live.stop_sharing_with(rows)
 
+    def note_change(self, change: TableChange) -> None:
+        """Adds up what the node's table no longer shares."""
+        if change.is_cleared:
+            self._left_behind = self.memory()
+        if self._left_behind >= self.memory():
+            return
+
+        key_bytes = _KEY_BYTES + _INDEX_BYTES * (len(self._with_indexes()) - 1)
+        for key in change.rows.keys() - self._changed_keys:
+            page = self.page_number(key)
+            self._left_behind += key_bytes + len(ByteTable.get(self, key) or b"")
+            self._left_behind += 0 if page in self._changed_pages else _PAGE_BYTES
+            self._changed_keys.add(key)
+            self._changed_pages.add(page)
+
     def drop(self) -> None:
         """Frees the pages. Any further use raises, even the next step of a scan."""
         for rows in self._with_indexes():
@@ -66,11 +83,7 @@ class FrozenRows(ByteTable):
         return sum(rows._size for rows in self._with_indexes())
 
     def own_memory(self) -> float:
-        """Returns a bound on what the node's table no longer shares, apart from overwritten rows."""
-        return sum(
-            (rows._live.write_count - rows.write_count) * _BYTES_PER_WRITE + max(rows._size - rows._live.size, 0)
-            for rows in self._with_indexes()
-        )
+        return min(self._left_behind, self.memory())
 
     # ---- reading -----------------------------------------------------------------------------------------------------
 
@@ -143,6 +156,13 @@ class FrozenTable(GuardedTable):
     __slots__ = ()
 
     _data: FrozenRows
+
+    def __repr__(self) -> str:
+        """A traceback may show it after its query has ended."""
+        try:
+            return super().__repr__()
+        except GivenUp:
+            return "<Table of a query that has ended>"
 
     def __contains__(self, key: object) -> bool:
         return self._data.has(self._key(key))

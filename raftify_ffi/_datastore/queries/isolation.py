@@ -6,7 +6,7 @@ them, so they cause no copy. A query that runs longer keeps that object for itse
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from ..._capacity.admission import WorkShare
 from ..._classes.definition.interface import Interface
@@ -17,6 +17,9 @@ from ..state.contents import Contents
 from ..state.log_entries import Entry
 from .frozen_state import FrozenState
 from .watches import Watches
+
+#: Old states may use this part of the `work` share even beside a state that exceeds the default quota.
+_MIN_WORK_SHARE: Final = 1 / 4
 
 
 class _Machine(Protocol):
@@ -39,8 +42,6 @@ class _Kept:
     contents: Contents
     #: The token of the watch that is running, until it has been reported. Otherwise 0.
     watch: int
-    #: The bytes of the entries that have been applied since.
-    written: int = 0
 
 
 class QueryIsolation(Isolation[FrozenState]):
@@ -85,8 +86,8 @@ class QueryIsolation(Isolation[FrozenState]):
         """Commands may yet replace all that a new query reads."""
         if not self._kept:
             return True
-        used = self.memory()
-        return not used or used + self._machine.state_size() <= self._machine.work.plan.work
+        work = self._machine.work.plan.work
+        return self.memory() <= max(work - self._machine.state_size(), work * _MIN_WORK_SHARE)
 
     def memory(self) -> int:
         """Returns a bound on the bytes that only running queries still need."""
@@ -94,12 +95,12 @@ class QueryIsolation(Isolation[FrozenState]):
         total = 0.0
         for frozen, kept in self._kept.items():
             is_replaced = binding is None or binding.contents is not kept.contents
-            total += frozen.memory() if is_replaced else min(frozen.memory(), frozen.own_memory() + kept.written)
+            total += frozen.memory() if is_replaced else frozen.own_memory()
         return int(total)
 
     # ---- changes -----------------------------------------------------------------------------------------------------
 
-    def before_apply(self, entry: Entry, size: int) -> None:
+    def before_apply(self, entry: Entry) -> None:
         if self._current is None and not self._kept:
             return
 
@@ -112,7 +113,7 @@ class QueryIsolation(Isolation[FrozenState]):
             self._current.outdate(names)
         for frozen, kept in self._kept.items():
             frozen.separate(names)
-            kept.written += size
+            frozen.note_changes(entry.tables)
             if kept.watch:  # what it reads is not known yet
                 self._machine.read_sets.report(kept.watch)
                 kept.watch = 0

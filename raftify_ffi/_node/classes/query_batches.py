@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from functools import partial
 
 from ..._apply.query import Query
-from ..._apply.query_ticket import SLOW_QUERY_ADVICE, Ticket, wait_before_deadline
+from ..._apply.query_ticket import LATE_QUERY_ADVICE, Ticket, wait_before_deadline
 from ..._bridge.reads import Barrier
 from ..._errors import OverloadTimeout, RaftError, RaftTimeout, plain_copy
 from ..._ffi.timeouts import span
@@ -110,5 +110,5 @@ class QueryBatches:
     def _timeout_error(self, query: Query, limit: float) -> RaftTimeout:
         if self._scheduler.busy and not query.begun:
             return busy_store_error(self.node, limit)
-        text = f"{query.name} did not finish within {limit:g} s on {self.node.name}; {SLOW_QUERY_ADVICE}"
+        text = f"{query.name} did not finish within {limit:g} s on {self.node.name}; {LATE_QUERY_ADVICE}"
         return RaftTimeout(text, committed=False)

@@ -71,7 +71,7 @@ class Bank(Datastore):
         try:
             for _ in range(20_000):
                 time.sleep(self.accounts[0].balance / 100_000)
-        except BaseException:
+        except Exception:
             ENDED.set()
             raise
 
@@ -102,13 +102,15 @@ async def test_commands_do_not_wait_for_a_query_which_sees_one_state(caller, gat
     assert (await held, await later) == ([100, 100, 0], [70, 70, 3])
 
 
-async def test_a_query_ends_at_its_callers_deadline(caller):
+async def test_a_query_ends_at_its_callers_deadline(caller, caplog):
     with pytest.raises(RaftTimeout):
         await caller.within(0.5).call(Bank.endless)
     await until(ENDED.is_set)
+    await caller.within(TIMEOUT).call(Bank.balance, 0)
+    assert "a query raised" not in caplog.text
 
 
-async def test_new_queries_wait_while_old_states_fill_the_memory(node, gate, monkeypatch):
+async def test_new_queries_wait_while_old_states_fill_the_memory(node, gate, monkeypatch, caplog):
     held = asyncio.create_task(node.within(TIMEOUT).call(Bank.held_balance, 0))
     await gate.wait_for()
     monkeypatch.setattr("raftify_ffi._capacity.plan.MemoryPlan.work", 1)
@@ -117,6 +119,7 @@ async def test_new_queries_wait_while_old_states_fill_the_memory(node, gate, mon
     await node.within(TIMEOUT).call(Bank.transfer, 0, 1, 10)
     waiting = asyncio.create_task(node.within(TIMEOUT).call(Bank.balance, 1))
     await node.within(TIMEOUT).call(Bank.transfer, 0, 1, 10)
+    await until(lambda: "running ones such as Bank.held_balance" in caplog.text)
     assert RUNS[1] == 0
     gate.opened.set()
     assert (await held, await waiting) == ([100, 100, 0], 120)

@@ -53,17 +53,16 @@ class Shop(Datastore, Timed):
         return list(self.orders)
 
 
-async def test_members_and_clients_use_the_whole_kit_beside_the_datastore(raft_cluster):
+async def test_members_and_clients_use_the_whole_kit_beside_the_datastore(raft_cluster, tmp_path):
     cluster = await raft_cluster(Shop)
     member = cluster.followers[0].raft
     async with kit.on(member) as own, kit.connect(*cluster.addrs.values()) as remote:
         for number, shared in enumerate((own.within(TIMEOUT), remote.within(TIMEOUT)), start=1):
             mails, orders = shared.queue("mails", Mail), member.watch(Shop.numbers)
-            assert (await mails.counts()).waiting == 0
+            assert await shared.counter("unused").value() == 0
             await anext(orders)
 
             taking = asyncio.create_task(mails.take())
-            await until(lambda: cluster.leader.raft._driver.store.kit.used)
             await member.call(Shop.place, number)
             async with await taking as job:
                 assert job.value == Mail(number)
@@ -77,10 +76,10 @@ async def test_members_and_clients_use_the_whole_kit_beside_the_datastore(raft_c
                 assert token > 0
             await shared.dict("settings").set("theme", number, ttl=60)
             assert await shared.dict("settings").get("theme") == number
-            assert await shared.limiter("api", 100).try_acquire()
-            async with shared.channel("news").subscribe() as news:
-                await shared.channel("news").publish("hello")
-                assert await anext(news) == "hello"
+            assert await shared.limiter("api", 100).allows()
+            news = await shared.channel("news").subscribe()
+            await shared.channel("news").publish("hello")
+            assert await anext(news) == "hello"
 
             await shared.timers.every("tick", 0.1, queue=f"ticks {number}", value="tick")
             assert (await shared.queue(f"ticks {number}").take()).value == "tick"
@@ -88,9 +87,10 @@ async def test_members_and_clients_use_the_whole_kit_beside_the_datastore(raft_c
             await shared.set_prefix_quota("app", "1MB")
             assert [usage.prefix for usage in await shared.list_prefixes()] == ["app"]
 
-    listing = await asyncio.to_thread(raftify_cli, "queue", "list", member.addr)
+    listing = await asyncio.to_thread(raftify_cli, tmp_path, "queue", "list", member.addr)
     assert "mails" in listing.stdout
-    assert (await member.verify()).agree
+    verification = await member.verify(timeout=TIMEOUT)
+    assert (verification.differences, len(verification.last.compared)) == ((), 3)
 
 
 async def test_a_cache_gives_way_to_rows(raft_cluster):
@@ -108,7 +108,7 @@ async def test_a_cache_gives_way_to_rows(raft_cluster):
                     await raft.call(Shop.place, number, "x" * 10_000)
                     break
                 await asyncio.sleep(0.01)
-        assert await cache.len() < 100
+        assert await cache.size() < 100
 
 
 @pytest.mark.parametrize("seed", range(1))

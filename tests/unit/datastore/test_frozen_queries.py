@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import pytest
 
 from raftify_ffi import Datastore, Index, InvalidArgument, Table, Timed, Unique, command, query
-from raftify_ffi._datastore.queries.frozen_tables import QueryAbandoned
+from raftify_ffi._apply.query import GivenUp
 from support.replicated.datastores import Pair
 from support.replicated.frozen_queries import Watchers, kept_state
 
@@ -158,8 +158,9 @@ def test_an_abandoned_query_raises_at_its_next_use_of_a_table(pair, use):
     next(names["scan"]), next(names["lookup"])
 
     pair.follower.isolation.release(frozen)
-    with pytest.raises(QueryAbandoned):
+    with pytest.raises(GivenUp, match="its own `self`"):
         eval(use, names)
+    assert "has ended" in repr(vars(frozen.state))  # as in a traceback that shows local variables
 
 
 def test_old_states_count_towards_the_memory_until_they_are_released(pair):
@@ -168,7 +169,8 @@ def test_old_states_count_towards_the_memory_until_they_are_released(pair):
     frozen = kept_state(machine)
     assert machine.isolation.memory() == 0
 
-    pair.call(Forum.run, "self.posts[100].text = 'y' * 1000")
+    for _ in range(100):
+        pair.call(Forum.run, "self.posts[100].text += 'y'; self.visits[str(self.raft.index)] = 1")
     assert 1000 < machine.isolation.memory() < 50_000
     pair.call(Forum.run, "self.posts.clear()")
     assert next(share.used for share in machine.shares() if share.name == "work") > 1_000_000
