@@ -5,7 +5,7 @@ from typing import Any
 
 from .._classes.definition.atomic_classes import advice_for_mutable, derives_from_kit, is_alarms
 from .._classes.definition.class_rules import ClassKind, ClassRules, ReplayedCode
-from .._classes.definition.datastore_hints import Benefit
+from .._classes.definition.datastore_hints import Benefit, derives_from_kit_class
 from .._classes.definition.interface import Interface
 from .._classes.definition.layout import Layout
 from .._classes.definition.methods import Method
@@ -147,9 +147,17 @@ class DatastoreRules(ClassRules):
 
 def _check_fields(kind: str, layout: Layout) -> None:
     if derives_from_kit(layout):
-        raise TypeError(f"{kind} is a datastore, so it cannot derive from a class of the kit; remove that base class")
+        raise TypeError(
+            f"{kind} is a datastore, so it cannot derive from a class of the kit; remove that base class, because its "
+            "cluster already serves the kit to `kit.on(raft)`"
+        )
 
     for name, part in layout.parts.items():
+        if derives_from_kit_class(part.cls):
+            raise TypeError(
+                f"{kind}.{name} is a part of the kit, which a datastore's cluster already serves to `kit.on(raft)`; "
+                "remove it. To put jobs in a command, declare an Outbox, as in `mails: Outbox[Mail]`"
+            )
         if name != "alarms" or not is_alarms(part):
             raise TypeError(
                 f"{kind}.{name} is a part, which a datastore cannot have; move the fields of {part.cls.__name__} into "

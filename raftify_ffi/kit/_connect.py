@@ -419,7 +419,7 @@ def connect(
     insecure: bool | None = None,
     fail_fast: bool = False,
 ) -> Shared:
-    """Connects to the kit of a cluster that runs `SharedState`, as `raftify_cli serve` does.
+    """Connects to the kit of a cluster that runs a `Datastore` or `SharedState`, as `raftify_cli serve` does.
 
     Args:
         *addrs: The `host:port` of one or more members, or one URL such as `raftify://a:7001/prefix?node=b:7001`.

@@ -20,7 +20,7 @@ def on(
 
     Args:
         cluster: A node or a client. For a `BlockingClient`, the result is a `BlockingShared`.
-        **parts: Where the kit's parts are, if the state machine is not a `SharedState`. `on(raft, leases="locks")`
+        **parts: Where the kit's parts are, if they are fields of your deterministic class. `on(raft, leases="locks")`
             says that its field `locks` is a `Leases`. For a nested part, give a tuple with the path, as in
             `raft.at(…)`.
     """

@@ -87,6 +87,7 @@ class AlarmRun:
             entry.alarms += [ending, *effects.alarms]
             entry.tables += effects.tables
             entry.fields |= effects.fields
+            entry.jobs += effects.jobs
             self._run.quota.add(0, [ending])
             if rejection is None:
                 self._run.count(effects, growth)

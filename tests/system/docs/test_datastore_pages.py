@@ -1,5 +1,6 @@
 """The examples of docs/classes.md do what the page says, and `desk.py` goes through the edits of docs/versions.md."""
 
+import asyncio
 import signal
 import textwrap
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from uuid import uuid4
 
 import pytest
 
-from raftify_ffi import UniqueViolation
+from raftify_ffi import UniqueViolation, kit
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.restarts.recipe import Page
@@ -32,7 +33,7 @@ from datetime import datetime
 from typing import Annotated
 from uuid import UUID
 
-from raftify_ffi import Datastore, Index, Table, Timed, Unique, command, query
+from raftify_ffi import Datastore, Index, Outbox, Table, Timed, Unique, command, query
 
 @dataclass
 class User:
@@ -92,6 +93,20 @@ def test_the_indexes_find_rows_and_reject_a_duplicate(tmp_path: Path) -> None:
 
     index = state.tickets.by("status", "opened")
     assert list(index.scan(prefix=("open",), after=(ticket.status, ticket.opened, number))) == [following]
+
+
+async def test_a_closed_ticket_reaches_the_worker(tmp_path: Path, raft_cluster: Any) -> None:
+    module = module_of(tmp_path / "jobs.py", PRELUDE + CLASSES.code("jobs"))
+    desk, ticket = module.Desk(), module.Ticket("open", datetime(2030, 1, 1, tzinfo=UTC))
+    desk.tickets[1] = ticket
+    raft, sent = (await raft_cluster(lambda: desk, nodes=1)).leader.raft, asyncio.Queue()
+
+    names = {"kit": kit, "raft": raft, "Ticket": module.Ticket, "send_mail": sent.put}
+    worker = asyncio.create_task(run_block(CLASSES.code("worker"), **names))
+    await raft.call(module.Desk.close, 1)
+    assert await sent.get() == ticket
+    worker.cancel()
+    await asyncio.wait([worker])
 
 
 def test_the_alarm_of_an_offer_removes_its_price(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from raftify_ffi import (
     Table,
     WrongDirectory,
     command,
+    kit,
     query,
 )
 from raftify_ffi._admin.change_summaries import changes_of
@@ -140,6 +141,11 @@ def test_a_wrong_declaration_is_explained():
 
         class Unsupported(Datastore):
             mails: Outbox[complex]
+
+    with pytest.raises(TypeError, match=r"already serves .* declare an Outbox"):
+
+        class WithQueues(Datastore):
+            mails: kit.Queues
 
     with pytest.raises(TypeError, match="without an annotation"):
 
