@@ -14,6 +14,7 @@ from support.running.processes import run_command
 #: msgspec quotes a type that it rejects with its module, which may move.
 PRIVATE_MODULE = re.compile(r"raftify_ffi\._[a-z_.]+")
 AMBIGUOUS_UNION = "Type unions may not contain more than one"
+SHARED_VALUE = "is stored like another value of its union"
 TYPES_PER_SEED = 50
 TIMEOUT = 300
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(2 * TIMEOUT)]
@@ -27,9 +28,9 @@ def outcomes(variables: dict[str, str], arguments: tuple[str, ...]) -> list[str]
 
 
 def without_unions_of_enums(current: list[str], older: list[str]) -> tuple[list[str], list[str]]:
-    """Leaves out the unions of an enum with another enum or a `Literal`, which only this release accepts."""
+    """Leaves out the unions of an enum with another enum or a `Literal`, which this release accepts unless they share a value."""
     rejected = {type_name(line) for line in older if "\tdefine\terror" in line and AMBIGUOUS_UNION in line}
-    added = rejected & {type_name(line) for line in current if "\tdefine\tok" in line}
+    added = rejected & {type_name(line) for line in current if "\tdefine\tok" in line or SHARED_VALUE in line}
     return without_types(current, added), without_types(older, added)
 
 
