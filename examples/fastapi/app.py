@@ -12,7 +12,7 @@ from fastapi import Depends, FastAPI, Query, Request
 from fastapi.responses import JSONResponse, PlainTextResponse
 from shop import NewOrder, Order, OrderChanges, Shop
 
-from raftify_ffi import ApplyError, Config, InvalidArgument, Raft, RaftError, Refused
+from raftify_ffi import ApplyError, Config, InvalidArgument, Raft, RaftError, Refused, kit
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 NODE_ID = int(os.environ["NODE_ID"])
@@ -28,10 +28,25 @@ REFUSALS = {
 }
 
 
-async def exit_on_fault(raft: Raft[Shop]) -> None:
+async def run_jobs(raft: Raft[Shop]) -> None:
+    async def confirm(order: Order) -> None:
+        print(f"confirming order {order.id}", flush=True)  # send your mail here
+
+    async def report(timer: str) -> None:
+        print(f"open orders: {await raft.within(60).call(Shop.count_open)}", flush=True)
+
+    async with kit.on(raft) as shared:
+        await asyncio.gather(
+            shared.queue("confirmations", Order).work(confirm),
+            shared.queue("reports").work(report),
+            shared.within(None).timers.cron("nightly", "0 3 * * *", queue="reports"),
+        )
+
+
+async def run_in_background(raft: Raft[Shop]) -> None:
     """A node that has failed stays stopped, so the process exits for its supervisor to restart it."""
     try:
-        await raft.wait()
+        await asyncio.gather(raft.wait(), run_jobs(raft))
     except RaftError as error:
         print(f"node {NODE_ID} has failed: {error}", file=sys.stderr, flush=True)
         os._exit(1)
@@ -42,11 +57,12 @@ async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     # It does not wait for the cluster, so that the probes answer meanwhile.
     async with Raft.build(NODE_ID, NODES[NODE_ID], Shop(), config=CONFIG, peers=NODES) as raft:
         app.state.raft = raft
-        watcher = asyncio.create_task(exit_on_fault(raft))
+        background = asyncio.create_task(run_in_background(raft))
         try:
             yield
         finally:
-            watcher.cancel()
+            background.cancel()
+            await asyncio.wait([background])
 
 
 async def node_of(request: Request) -> Raft[Shop]:

@@ -8,7 +8,7 @@ from uuid import UUID, uuid4
 
 from pydantic import AwareDatetime, BaseModel, Field
 
-from raftify_ffi import Datastore, Refused, Table, command, query
+from raftify_ffi import Datastore, Outbox, Refused, Table, command, query
 
 Status = Literal["open", "paid", "shipped"]
 
@@ -41,6 +41,7 @@ class OrderChanges(BaseModel):
 
 class Shop(Datastore):
     orders: Table[UUID, Order]
+    confirmations: Outbox[Order]
 
     @command
     def place(self, new: NewOrder) -> Order:
@@ -48,6 +49,7 @@ class Shop(Datastore):
         if order.id in self.orders:
             raise Refused(f"order {order.id} already exists", code="conflict")
         self.orders[order.id] = order
+        self.confirmations.put(order)
         return order
 
     @command
@@ -71,3 +73,7 @@ class Shop(Datastore):
     @query
     def page(self, after: UUID | None, limit: int) -> list[Order]:
         return [order for _, order in islice(self.orders.scan(after=after), limit)]
+
+    @query
+    def count_open(self) -> int:
+        return sum(order.status == "open" for order in self.orders.values())

@@ -1,6 +1,7 @@
 """The service in examples/fastapi, as its README starts it."""
 
 import json
+import re
 import resource
 import signal
 import threading
@@ -8,13 +9,15 @@ import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from datetime import UTC, datetime, time
 from http.client import HTTPException
 from pathlib import Path
 
 import pytest
 
+from raftify_ffi import kit
 from support.plugins.skips import need
-from support.polling import eventually
+from support.polling import TIMEOUT, eventually
 from support.running.fastapi_service import ORDER, README, Service
 
 
@@ -76,7 +79,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(serv
     assert service.request(1, "POST", "/orders", ORDER | {"lines": []})[0] == 422
     assert [service.request(2, method, path)[0] for method in ("DELETE", "GET")] == [204, 404]
 
-    load = Load(service)
+    load, processes = Load(service), list(service.processes.values())
     with ThreadPoolExecutor(6) as pool:
         clients = [pool.submit(load.run, node) for node in (1, 2, 3) * 2]
         try:
@@ -85,6 +88,7 @@ def test_no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(serv
             service.processes[leader].kill()
             load.wait_for_progress()
             service.start(leader)
+            processes.append(service.processes[leader])
             service.wait_until_ready()
             load.wait_for_progress()
         finally:
@@ -97,6 +101,23 @@ def test_no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load(serv
     assert {order["id"] for order in orders if order["status"] == "paid"} >= set(load.paid)
     assert {order["note"] for order in orders} == {ORDER["note"]}
     assert all(service.orders(node) == orders for node in (1, 2, 3))
+
+    def printed(pattern: str) -> set[str]:
+        return {found for process in processes for found in re.findall(pattern, process.text())}
+
+    stored = {order["id"] for order in orders} | {first["id"]}
+    with kit.connect_blocking(service.workspace.adapt("127.0.0.1:7001")) as shared:
+        shared = shared.within(TIMEOUT)
+        eventually("no job is waiting", lambda: not shared.queue("confirmations").counts().waiting)
+        # The killed worker's job waits for its lease to expire.
+        unfinished = {str(job.value["id"]) for job in shared.queue("confirmations").jobs("taken")}
+        eventually("each order is confirmed", lambda: printed(r"confirming order (\S+)") | unfinished == stored)
+
+        nightly = shared.timers.get("nightly")
+        assert nightly.next.astimezone(UTC).time() == time(3)
+        shared.timers.at("now", datetime.now(UTC), queue=nightly.queue, value=nightly.value)
+    count = sum(order["status"] == "open" for order in orders)
+    eventually("the report has run", lambda: str(count) in printed(r"open orders: (\d+)"))
 
     service.processes[1].interrupt(signal.SIGTERM)
     service.processes[1].wait()
