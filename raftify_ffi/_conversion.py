@@ -87,10 +87,6 @@ class ConvertingMachine(DatastoreMachine):
             return frees_space(self, command)
         return False
 
-    def check_time_report(self, result: bytes) -> None:
-        if not self._is_unconverted:
-            super().check_time_report(result)
-
     # ---- applying ----------------------------------------------------------------------------------------------------
 
     def _applier(self, positions: Iterator[tuple[int, int, int]], format: int) -> Callable[[bytes], bytes]:

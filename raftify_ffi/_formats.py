@@ -98,6 +98,8 @@ STRICT_DURATION_FORMAT: Final = 3
 NAN_ALARM_FORMAT: Final = 9
 #: A new leader reports the time immediately.
 EARLY_TIME_REPORT_FORMAT: Final = 2
+#: A datastore records the attempts and the failures of its alarm handlers.
+ALARM_ATTEMPT_FORMAT: Final = 10
 
 # ---- the kit ---------------------------------------------------------------------------------------------------------
 

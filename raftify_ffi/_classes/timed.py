@@ -64,6 +64,8 @@ class Alarms(Replicated):
     _UNMEASURED: ClassVar[tuple[str, ...]] = ("fresh", "times")
     #: A transaction changes the alarms when it commits. Undoing a change would have to rebuild the order of a whole dict.
     _JOINS_TRANSACTIONS: ClassVar[bool] = True
+    #: Like `Timed._MAX_START_DELAY_S`. A datastore's alarms lower it.
+    _MAX_START_DELAY_S: ClassVar[float] = math.inf
 
     #: The total elapsed seconds, and the leader's last time report: its term, and the seconds counted in that term.
     passed: float
@@ -195,6 +197,33 @@ class Alarms(Replicated):
         first = self._due.first_key()
         return None if first is None else decode_float(first) - self.passed
 
+    def _until_report(self) -> float | None:
+        """Returns the seconds from the leader's last report until an alarm needs the next one, or None."""
+        return self.next()
+
+    def _until_next_due(self) -> float | None:
+        """Like `next`, but ignores the alarms that are due."""
+        if self._next_time() > self.passed:
+            return self.next()  # a scan would sort a page
+        later = next(self._due.scan(self._first_later_key()), None)
+        return None if later is None else decode_float(later[0]) - self.passed
+
+    def _next_time(self) -> float:
+        first = self._due.first_key()
+        return math.inf if first is None else decode_float(first)
+
+    def _is_due(self, name: str) -> bool:
+        return self.times.get(name, math.inf) <= self.passed
+
+    def _due_names(self) -> Iterator[str]:
+        """Yields the alarms that are due, earliest first."""
+        if self._next_time() <= self.passed:
+            for key, _ in self._due.scan(stop=self._first_later_key()):
+                yield decode_text(key[8:])
+
+    def _first_later_key(self) -> bytes:
+        return encode_float(math.nextafter(self.passed, math.inf))
+
     def _estimate(self, name: str) -> float | None:
         """Estimates when an alarm fires, by the log's clock. Nodes may disagree, so commands must not use it."""
         if name in self.fresh:
@@ -260,6 +289,9 @@ class Timed(Replicated):
     An alarm never fires early. It can be late by up to a tenth of its duration, plus any time without a leader, plus
     the latency of one command. Time counts across leader changes and planned restarts. If all nodes crash, they lose
     up to 10 seconds, or a tenth of the remaining time, and at most ten minutes.
+
+    In a `Datastore`, only the leader calls `on_alarm`, within a second of the alarm's time. If that fails, the alarm is
+    retried with a growing delay, until it succeeds or a command sets or cancels it.
 
     Example:
         ```python

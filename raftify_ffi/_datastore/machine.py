@@ -28,7 +28,7 @@ from .._classes.snapshot.framing import (
 from .._classes.versions.history import Versions
 from .._context.index_gaps import IndexGap
 from .._context.moment import RESERVED_ATTRIBUTE
-from .._errors import OTHER_RELEASE, ApplyError, FormatTooNew, Refused, WrongDirectory
+from .._errors import FormatTooNew, Refused, WrongDirectory
 from .._formats import DATASTORE_FORMAT, HOSTED_KIT_FORMAT, NEWEST_FORMAT
 from .._machine.admin_source import Source
 from .._machine.base import Machine
@@ -60,7 +60,7 @@ from .releases.versions import datastore_facts, datastore_for, hash_of, have_sam
 from .state.binding import ALARMS, Binding, fill_contents
 from .state.contents import Contents
 from .state.digests import places_of
-from .state.log_entries import ENTRY_PREFIX, decode_alarm_failure, decode_entry
+from .state.log_entries import ENTRY_PREFIX, decode_entry
 from .state.schema import OwnSchema, encode_schema, own_schema
 from .state.snapshots import END_ROW, ContentsReader, capture, with_kit
 from .state.stored_schemas import StoredSchema, stored_schema
@@ -90,6 +90,8 @@ class DatastoreMachine(Machine, Prepare):
         super().__init__(state, is_blank=is_blank)
         self.prepare_step = self
         self.isolation = QueryIsolation(self)
+        #: Called when an entry has changed the alarms or their attempts, and when the state is replaced.
+        self.on_alarms_changed: Callable[[], None] = lambda: None
         #: The applied index at the last snapshot or restore. Restoring a backup makes it jump.
         self._reached_index = 0
         self.facts = self._class_facts = datastore_facts(self.facts, self._datastores)
@@ -107,6 +109,10 @@ class DatastoreMachine(Machine, Prepare):
     @property
     def binding(self) -> Binding:
         assert self._binding is not None
+        return self._binding
+
+    @property
+    def current_binding(self) -> Binding | None:
         return self._binding
 
     def _unbind(self) -> None:
@@ -248,10 +254,6 @@ class DatastoreMachine(Machine, Prepare):
         if self.kit.loaded is not None:
             self.kit.loaded.add_index_gaps(list(self.moment._index_gaps))
 
-    def check_time_report(self, result: bytes) -> None:
-        if (failure := decode_alarm_failure(result)) is not None:
-            raise Refused(failure.text, code=OTHER_RELEASE) if failure.is_postponed else ApplyError(failure.text)
-
     def _check_owner(self) -> None:
         if vars(self.state)[RESERVED_ATTRIBUTE] is not self.moment:
             raise self.shared_state_error()
@@ -298,6 +300,8 @@ class DatastoreMachine(Machine, Prepare):
             except Exception as error:
                 raise LocalFault(f"cannot apply the changes that the leader has logged: {error!r}") from error
             self.forget_strays()  # such as the value of a `cached_property`
+            if entry.alarms:
+                self.on_alarms_changed()
             return entry.result
 
         return apply
@@ -343,6 +347,7 @@ class DatastoreMachine(Machine, Prepare):
         self.enter(interface, state)
         self.size.reset(0)
         self.node_host.enforce_derived_quotas()
+        self.on_alarms_changed()
 
         if ALARMS in interface.layout.parts and not has_alarm_handler(interface.cls):
             text = (

@@ -177,9 +177,6 @@ class Machine(Store, Digests, Quota, ShareOwner):
         """Set when the state's alarms need to be checked."""
         return self.moment._alarmed
 
-    def check_time_report(self, result: bytes) -> None:
-        """Raises `ApplyError` if the result of a time report says that a handler has failed. Here the report raises."""
-
     def of_part(self, target: ResolvedPath, signature: Signature, path: bytes | None) -> PartMethod:
         """Returns a method of a part: a command whose encoded calls end with `path`, or a query if `path` is None."""
         return PartMethod(target, signature, self.moment, path)

@@ -6,6 +6,7 @@ are not deterministic.
 Internal modules:
 
 - `_cluster.py`: in-process clusters. `_links.py`: their network links, which can be cut.
+- `_alarms.py`: the alarms of a datastore without a node.
 - `_states.py`: formats states as text. `_equality.py`: compares a cluster's states.
 - `_check.py`: `check`. `_script.py`: its commands and messages. `_replay.py`: the runs in its processes.
   `_trace.py`: traces the lines that a command runs.
@@ -15,6 +16,7 @@ Internal modules:
   state machine without a node. `_jobs.py`: the jobs of a datastore without one.
 """
 
+from ._alarms import advance_time, pending_alarms
 from ._check import CheckFailed, CheckWarning, check
 from ._cluster import Cluster, Node, RaftClusters, quick_config
 from ._jobs import jobs_of
@@ -28,10 +30,12 @@ __all__ = [
     "Cluster",
     "Node",
     "RaftClusters",
+    "advance_time",
     "at",
     "call",
     "check",
     "free_ports",
     "jobs_of",
+    "pending_alarms",
     "quick_config",
 ]

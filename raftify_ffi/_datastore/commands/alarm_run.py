@@ -1,4 +1,7 @@
-"""Runs the alarm handlers of a datastore on the leader, as part of a batch."""
+"""Turns the calls that fire a datastore's alarms into entries, as part of a batch (S54, datastores).
+
+An alarm stays set until the entry of its handler cancels it, so no failure can lose it.
+"""
 
 import time
 from collections.abc import Callable
@@ -8,26 +11,56 @@ from typing import Any, Final, Protocol
 from msgspec import msgpack
 
 from ..._classes.definition.interface import ALARM_HANDLER
-from ..._classes.timed import MAX_ALARMS_PER_COMMAND, Alarms, Timed
+from ..._classes.timed import Timed
 from ..._errors import OTHER_RELEASE, UNKNOWN_VALUE, Refused
-from ..._model.prepare import Verdict
-from ..._tables.keys import decode_float, decode_text
-from ..state.log_entries import AlarmFailure, CancelAlarm, Entry, PassTime, SetAlarm, encode_entry
+from ..._formats import ALARM_ATTEMPT_FORMAT
+from ..._model.prepare import FULL, WAIT, Verdict
+from ..._util.backoff import Backoff
+from ..state.binding import Binding
+from ..state.log_entries import (
+    AlarmFailure,
+    AlarmStep,
+    EndAttempt,
+    Entry,
+    PassTime,
+    RetryAlarm,
+    SetAlarm,
+    StartAttempts,
+    Turn,
+    encode_entry,
+)
+from .alarm_calls import EndTurn, FireAlarm, OwnTurn, StartTurn, decode_alarm_call
 from .draft import Draft
 from .quota import BatchQuota
 from .rejection import Rejection
 from .size_limits import entry_too_large
 
-#: A time report has the text of one failure. This keeps it within the slack that the engine allows a rewritten entry.
-_MAX_FAILURE_CHARS: Final = 500
-#: A bound on what an entry needs for cancelling or postponing an alarm, besides the name.
-_CANCEL_BYTES: Final = 24
-#: An alarm whose handler needs another release is set again with this delay. While it is due, the clock would not rest.
-_ALARM_RETRY_SECONDS: Final = 5.0
+#: Once the handlers of a turn have taken this long, the remaining alarms wait for the next one, behind other commands.
+MAX_TURN_SECONDS: Final = 0.05
+#: The range of the delay before a retry. It doubles with each failure, and starts with at least the handler's duration.
+_FIRST_RETRY_SECONDS: Final = 1.0
+_MAX_RETRY_SECONDS: Final = 3600.0
+#: The delay if another leader may succeed at any time, or if the format cannot count the failures.
+_STEADY_RETRY_SECONDS: Final = 5.0
+#: A handler that has twice in a row not been seen to end counts as having run this long, because it may kill its node.
+_PRESUMED_SECONDS: Final = 30.0
+#: This keeps the entry of a failure within the slack that the engine allows a rewritten entry.
+_MAX_FAILURE_CHARS: Final = 200
+_MAX_SHOWN_NAME_CHARS: Final = 80
+#: The names of a turn, or the failures of those that were interrupted, take at most this share of an entry.
+_NAMES_SHARE: Final = 1 / 2
+#: A bound on what an entry needs for each interrupted alarm, besides its name.
+_INTERRUPTION_BYTES: Final = 100
+
+_NO_RESULT: Final = msgpack.encode(None)
 
 
 def has_alarm_handler(cls: type[Any]) -> bool:
     return issubclass(cls, Timed) and cls.on_alarm is not Timed.on_alarm
+
+
+def shown_name(name: str) -> str:
+    return repr(name if len(name) <= _MAX_SHOWN_NAME_CHARS else name[:_MAX_SHOWN_NAME_CHARS] + "…")
 
 
 class Runner(Protocol):
@@ -38,15 +71,12 @@ class Runner(Protocol):
     schema: bytes | None
     version: int
     max_entry_bytes: int
-    ends_at: float
 
     def begin_call(self, where: str) -> None: ...
 
     def run_method(self, where: str, method: Callable[[Any, Any], bytes], argument: Any) -> tuple[Entry, int]: ...
 
     def judge(self, entry: Entry, growth: int) -> Verdict | None: ...
-
-    def count(self, entry: Entry, growth: int) -> None: ...
 
     def accept(self, data: bytes) -> bytes: ...
 
@@ -56,81 +86,155 @@ class Runner(Protocol):
 
 
 class AlarmRun:
-    def __init__(self, run: Runner, state: Any, alarms: Alarms) -> None:
+    """Gives the verdict on one call."""
+
+    def __init__(self, run: Runner, binding: Binding, format: int) -> None:
         self._run = run
-        self._state = state
-        self._alarms = alarms
+        self._binding = binding
+        self._alarms = binding.contents.alarms
+        self._attempts = binding.contents.attempts
+        self._records_attempts = format >= ALARM_ATTEMPT_FORMAT
 
     def report_time(self, report: PassTime) -> bytes:
-        """Fires the alarms that earlier reports have made due. Only applying this one shows whether its term counts.
+        return self._log(Timed.pass_time.name, [report])
 
-        The result is a handler's failure, or None. The clock reports again while an alarm is due.
-        """
-        entry = Entry(Timed.pass_time.name, b"", [], {}, [report], self._run.schema, self._run.version)
-        room = self._run.max_entry_bytes - len(self._run.schema or b"")
-        failures: list[AlarmFailure] = []
-        is_first = True
+    def verdict(self, data: bytes) -> Verdict:
+        match decode_alarm_call(data):
+            case StartTurn(turn, max_alarms):
+                return self._log("start_alarms", self._start(turn, max_alarms))
+            case FireAlarm(turn, name):
+                return self._fire(turn, name)
+            case EndTurn(turn, durations):
+                return self._log("end_alarms", self._end(turn, durations))
 
-        for name in self._due_alarms():
-            if name in self._run.quota.changed_alarms:
-                continue
-            effects, growth, rejection = self._handle_alarm(name)
-            size = len(encode_entry(effects)) + len(name.encode()) + _CANCEL_BYTES
-            if size > room and not is_first:
-                if rejection is None:
-                    self._run.undo()
-                break
+    def _own(self, turn: Turn) -> OwnTurn | None:
+        """Returns None unless this node is taking that turn. The engine sends a former leader's calls to its successor."""
+        own = self._binding.own_turn
+        return own if own is not None and own.turn == turn else None
 
-            room, is_first = room - size, False
-            is_postponed = _needs_other_release(rejection)
-            ending = SetAlarm(name, _ALARM_RETRY_SECONDS) if is_postponed else CancelAlarm(name)
-            entry.alarms += [ending, *effects.alarms]
-            entry.tables += effects.tables
-            entry.fields |= effects.fields
-            entry.jobs += effects.jobs
-            self._run.quota.add(0, [ending])
-            if rejection is None:
-                self._run.count(effects, growth)
-                self._run.draft.keep()
-            else:
-                text = str(rejection.cause) if is_postponed else rejection.text
-                failures.append(AlarmFailure(text[:_MAX_FAILURE_CHARS].encode(errors="replace").decode(), is_postponed))
-            if time.monotonic() > self._run.ends_at:
-                break
+    def _is_due(self, name: str) -> bool:
+        return name not in self._run.quota.changed_alarms and self._alarms._is_due(name)
 
-        failure = min(failures, key=lambda one: one.is_postponed, default=None)  # a lost alarm matters more
-        entry.result = msgpack.encode(failure)
-        return self._run.accept(encode_entry(entry))
+    def _log(self, command: str, steps: list[AlarmStep]) -> bytes:
+        """Accepts an entry that runs none of the application's code. No quota applies, or no alarm could free space."""
+        run = self._run
+        run.quota.add(0, [SetAlarm(one.name, one.seconds) for one in steps if isinstance(one, (SetAlarm, RetryAlarm))])
+        return run.accept(encode_entry(Entry(command, _NO_RESULT, [], {}, steps, run.schema, run.version)))
 
-    def _due_alarms(self) -> list[str]:
-        alarms = self._alarms
-        if not has_alarm_handler(type(self._state)):
+    # ---- starting ----------------------------------------------------------------------------------------------------
+
+    def _start(self, turn: Turn, max_alarms: int) -> list[AlarmStep]:
+        own = self._own(turn)
+        if own is None:
             return []
-        keys = (key for key, _ in islice(alarms._due.scan(), MAX_ALARMS_PER_COMMAND))
-        return [decode_text(key[8:]) for key in keys if decode_float(key) <= alarms.passed]
+        own.names = self._choose(max_alarms)
+        return [StartAttempts(turn, own.names)] if self._records_attempts else []
 
-    def _handle_alarm(self, name: str) -> tuple[Entry, int, Rejection | None]:
-        """Runs the handler, and returns its changes and their growth. If it fails, it is undone, and the entry has no changes."""
-        where = f"{type(self._state).__name__}.{ALARM_HANDLER}"
-        self._run.begin_call(where)
-        try:
-            effects, growth = self._run.run_method(where, _call_handler, name)
-            if len(encode_entry(effects)) + len(name.encode()) > self._run.max_entry_bytes:
-                raise entry_too_large(where, self._run.max_entry_bytes)
-        except BaseException as error:
-            rejection = self._run.rejection(error)
-        else:
-            return effects, growth, None
+    def _choose(self, max_alarms: int) -> list[str]:
+        """An interrupted alarm gets a turn of its own, so that one which kills its node stops affecting the others."""
+        names: list[str] = []
+        room = self._run.max_entry_bytes * _NAMES_SHARE
+        for name in islice(self._attempts.waiting(self._alarms), max_alarms):
+            room -= len(name.encode()) + _INTERRUPTION_BYTES
+            if room < 0 or self._was_interrupted(name):
+                return names or [name]
+            names.append(name)
+        return names
+
+    def _was_interrupted(self, name: str) -> bool:
+        failure = self._attempts.failures.get(name)
+        return failure is not None and failure.is_interruption
+
+    # ---- running a handler -------------------------------------------------------------------------------------------
+
+    def _fire(self, turn: Turn, name: str) -> Verdict:
+        ending: list[AlarmStep] = [EndAttempt(name)] if self._attempts.running.get(name) == turn else []
+        own = self._own(turn)
+        if own is None or own.seconds >= MAX_TURN_SECONDS or not self._is_due(name):
+            return self._log("skip_alarm", ending)
+
+        started_at = time.monotonic()
+        verdict = self._run_handler(name, ending)
+        own.durations[name] = seconds = time.monotonic() - started_at
+        own.seconds += seconds
+        if type(verdict) is bytes:
+            self._run.draft.keep()
+            return verdict
 
         self._run.undo()
-        return Entry("", b"", [], {}, []), 0, rejection
+        if verdict is WAIT:
+            return verdict
+
+        own.errors[name] = text = _text_of(verdict)
+        retry = self._retry(name, text, seconds, needs_other_release=_needs_other_release(verdict))
+        data = self._log("retry_alarm", [retry])
+        own.is_disk_short |= self._run.quota.objection(0, len(data)) is not None
+        return data
+
+    def _run_handler(self, name: str, ending: list[AlarmStep]) -> Verdict:
+        run = self._run
+        where = f"{type(run.draft.state).__name__}.{ALARM_HANDLER}"
+        run.begin_call(f"{where}({shown_name(name)})")
+        try:
+            entry, growth = run.run_method(where, _call_handler, name)
+            entry.command = ALARM_HANDLER
+            entry.alarms += ending
+            if (verdict := run.judge(entry, growth)) is None:
+                raise entry_too_large(where, run.max_entry_bytes)
+        except BaseException as error:
+            return run.rejection(error)
+        return verdict
+
+    # ---- failures ----------------------------------------------------------------------------------------------------
+
+    def _end(self, turn: Turn, durations: dict[str, float] | None) -> list[AlarmStep]:
+        names = [name for name, one in self._attempts.running.items() if one == turn]
+        return [self._interruption(name, turn.node, durations) for name in names]
+
+    def _interruption(self, name: str, node: int, durations: dict[str, float] | None) -> AlarmStep:
+        if not self._is_due(name):
+            return EndAttempt(name)
+
+        if durations is None:
+            seconds = _PRESUMED_SECONDS if self._was_interrupted(name) else 0.0
+            return self._retry(name, f"node {node} was lost during the attempt", seconds, is_interruption=True)
+
+        seconds = durations.get(name, 0.0)
+        if seconds < _FIRST_RETRY_SECONDS:  # it cannot have caused the handover
+            return EndAttempt(name)
+        text = f"it took {seconds:.0f} s, and node {node} lost leadership"
+        return self._retry(name, text, seconds, is_interruption=True)
+
+    def _retry(
+        self, name: str, text: str, seconds: float, *, is_interruption: bool = False, needs_other_release: bool = False
+    ) -> AlarmStep:
+        """`seconds` is for how long the handler has run."""
+        if not self._records_attempts:
+            return SetAlarm(name, max(_STEADY_RETRY_SECONDS, seconds))
+
+        previous = self._attempts.failures.get(name)
+        retries = 0 if previous is None else previous.count
+        longest = _STEADY_RETRY_SECONDS if needs_other_release else _MAX_RETRY_SECONDS
+        delay = Backoff(max(_FIRST_RETRY_SECONDS, seconds), longest, jitter=0).delay(retries)
+
+        text = text[:_MAX_FAILURE_CHARS].encode(errors="replace").decode()
+        return RetryAlarm(name, delay, AlarmFailure(retries + 1, text, is_interruption))
 
 
 def _call_handler(state: Timed, name: str) -> bytes:
+    state.alarms.cancel(name)
     state.on_alarm(name)
-    return b""
+    return _NO_RESULT
 
 
-def _needs_other_release(rejection: Rejection | None) -> bool:
-    cause = None if rejection is None else rejection.cause
+def _text_of(verdict: Verdict) -> str:
+    if isinstance(verdict, Rejection):
+        return verdict.cause.text if type(verdict.cause) is Refused else verdict.text
+    return (
+        "it adds data, but the state has reached its quota, or the disks are full" if verdict is FULL else str(verdict)
+    )
+
+
+def _needs_other_release(verdict: Verdict) -> bool:
+    cause = verdict.cause if isinstance(verdict, Rejection) else None
     return type(cause) is Refused and cause.code in (OTHER_RELEASE, UNKNOWN_VALUE)

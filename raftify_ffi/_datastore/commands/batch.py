@@ -28,6 +28,7 @@ from ..kit.routing import is_kit_command, needs_newer_format
 from ..kit.slot import KitSlot
 from ..state.binding import ALARMS, Binding
 from ..state.log_entries import Entry, PassTime, encode_entry
+from .alarm_calls import ALARM_PREFIX
 from .alarm_run import AlarmRun
 from .quota import BatchQuota
 from .rejection import Rejection
@@ -113,6 +114,9 @@ class BatchRun:
             except (Refused, QuotaExceeded) as error:
                 return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
 
+        if call.startswith(ALARM_PREFIX):
+            return self._alarm_run().verdict(call)
+
         verdict: Verdict | PassTime
         try:
             # The engine checks the role only for the first bytes.
@@ -123,10 +127,13 @@ class BatchRun:
         if type(verdict) is bytes:
             self.draft.keep()
         elif isinstance(verdict, PassTime):
-            return AlarmRun(self, self._state, self._binding.contents.alarms).report_time(verdict)
+            return self._alarm_run().report_time(verdict)
         else:
             self.undo()
         return verdict
+
+    def _alarm_run(self) -> AlarmRun:
+        return AlarmRun(self, self._binding, self._batch.format)
 
     def begin_call(self, where: str) -> None:
         self._batch.begin_call(self._position, where)

@@ -29,4 +29,16 @@ async def migrated_contents(
             contents.alarms._set(name, seconds)
         for name, seconds in added.times.items():
             contents.alarms._set_early(name, seconds)
+
+    if previous is not None:
+        _carry_attempts(previous, contents)
     return contents
+
+
+def _carry_attempts(previous: Contents, contents: Contents) -> None:
+    """A migration that sets or cancels an alarm ends its retries, as a command does."""
+    old, new = previous.alarms, contents.alarms
+    contents.attempts = attempts = previous.attempts
+    for name in list(attempts.failures):
+        if (old.fresh.get(name), old.times.get(name)) != (new.fresh.get(name), new.times.get(name)):
+            attempts.forget_failure(name)

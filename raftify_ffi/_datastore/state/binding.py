@@ -21,6 +21,7 @@ from ..._tables.typed import Table
 from ..._values.types.additions import Default, fill
 from ..._values.types.records import FieldWrapper
 from ..._values.types.stored_types import Field
+from ..commands.alarm_calls import OwnTurn
 from ..commands.older_draft import NewDraft, draft_for
 from ..datastore import read_only_error
 from ..indexes.building import attach_now
@@ -49,6 +50,8 @@ class Binding:
         self.new_draft: NewDraft = draft_for([])
         #: The name of each command in the log, by its function.
         self.command_names = {signature.function: name for name, signature in layout.commands.items()}
+        #: The turn of alarm handlers that this node is taking as the leader.
+        self.own_turn: OwnTurn | None = None
         self._state = state
         self._layout = layout
         self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
@@ -229,6 +232,8 @@ class _GuardedAlarms:
 
     #: What the alarm clock and applications may read.
     _READABLE: Final = frozenset(("fresh", "next", "passed", "shortest", "term", "times", "told"))
+    #: Alarms that are set within this time start together, so a busy cluster logs ten time reports a second.
+    _MAX_START_DELAY_S: Final = 0.1
 
     def __init__(self, where: str, alarms: Alarms) -> None:
         self._where = where
@@ -247,6 +252,10 @@ class _GuardedAlarms:
         if (reads := self._alarms.raft._reads) is not None:
             reads.add_attribute(ALARMS)
         return self._alarms
+
+    def _until_report(self) -> float | None:
+        """An alarm that is due needs no further report, because its handler has a call of its own."""
+        return self._alarms._until_next_due()
 
     def set(self, name: str, seconds: Duration) -> None:
         self._add(SetAlarm(checked_alarm_name(name), self._seconds(name, seconds)))

@@ -6,7 +6,19 @@ from ..._capacity.ledger import Account, Measured
 from ..._classes.timed import Alarms
 from ..._context.moment import RESERVED_ATTRIBUTE, Moment
 from ..._tables.byte_table import ByteTable
-from .log_entries import CancelAlarm, Entry, PassTime, SetAlarm, TableChange
+from .alarm_attempts import AlarmAttempts
+from .log_entries import (
+    AlarmStep,
+    CancelAlarm,
+    EndAttempt,
+    Entry,
+    PassTime,
+    RetryAlarm,
+    SetAlarm,
+    SetEarlyAlarm,
+    StartAttempts,
+    TableChange,
+)
 from .schema import decode_schema
 
 
@@ -20,11 +32,13 @@ class Contents(Measured):
         self.fields: dict[str, bytes] = {}
         self._fields_account = Account()
         self.alarms = new_alarms(moment)
+        self.attempts = AlarmAttempts()
 
     def accounts(self) -> Iterable[Account]:
         observers = [table.observer for table in self.tables.values() if table.observer is not None]
         indexes = [account for observer in observers for account in observer.accounts()]
-        return (*self.tables.values(), *indexes, self._fields_account, self.alarms._account, self.alarms._due)
+        alarms = self.alarms._account, self.alarms._due, self.attempts.account
+        return (*self.tables.values(), *indexes, self._fields_account, *alarms)
 
     def set_field(self, name: str, data: bytes) -> None:
         self._fields_account.charge("", len(data) - len(self.fields.get(name, b"")))
@@ -53,15 +67,32 @@ class Contents(Measured):
         for name, data in entry.fields.items():
             self.set_field(name, data)
 
-        for alarm in entry.alarms:
-            if isinstance(alarm, PassTime):
-                self.alarms.pass_time(alarm.term, alarm.at, alarm.seen)
-            elif isinstance(alarm, CancelAlarm):
-                self.alarms.cancel(alarm.name)
-            elif isinstance(alarm, SetAlarm):
-                self.alarms._set(alarm.name, alarm.seconds)
-            else:
-                self.alarms._set_early(alarm.name, alarm.seconds)
+        for step in entry.alarms:
+            self._apply_alarm_step(step)
+
+    def _apply_alarm_step(self, step: AlarmStep) -> None:
+        alarms, attempts = self.alarms, self.attempts
+        match step:
+            case SetAlarm():
+                alarms._set(step.name, step.seconds)
+                attempts.forget_failure(step.name)
+            case CancelAlarm():
+                alarms.cancel(step.name)
+                attempts.forget_failure(step.name)
+            case SetEarlyAlarm():
+                alarms._set_early(step.name, step.seconds)
+                attempts.forget_failure(step.name)
+            case PassTime():
+                alarms.pass_time(step.term, step.at, step.seen)
+            case StartAttempts():
+                for name in step.names:
+                    attempts.start(name, step.turn)
+            case EndAttempt():
+                attempts.end(step.name)
+            case RetryAlarm():
+                attempts.end(step.name)
+                alarms._set(step.name, step.seconds)
+                attempts.add_failure(step.name, step.failure)
 
 
 def apply_change(table: ByteTable, change: TableChange) -> None:

@@ -12,6 +12,7 @@ from ..._values.types.table_types import TableBacked
 from .contents import Contents
 
 _ALARM_FIELDS: Final = ("fresh", "passed", "shortest", "term", "times", "told")
+_ATTEMPT_FIELDS: Final = ("failures", "running")
 
 
 def places_of(name: str, contents: Contents) -> dict[str, Fetch]:
@@ -24,6 +25,9 @@ def places_of(name: str, contents: Contents) -> dict[str, Fetch]:
             fields[f"{name}.{field.name}"] = partial(contents.fields.get, field.name)
     for attribute in _ALARM_FIELDS:
         fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.alarms, attribute)
+    for attribute in _ATTEMPT_FIELDS:
+        if getattr(contents.attempts, attribute):  # a digest in an earlier format must not have this place
+            fields[f"{name}.alarms.{attribute}"] = partial(getattr, contents.attempts, attribute)
     return fields
 
 

@@ -46,15 +46,42 @@ class PassTime(_Array, tag="pass_time"):
     seen: int
 
 
-AlarmChange = SetAlarm | SetEarlyAlarm | CancelAlarm
+class Turn(msgspec.Struct, array_like=True, forbid_unknown_fields=True, frozen=True):
+    """Identifies some attempts to run handlers, which a leader has started together."""
+
+    node: int
+    number: int
 
 
 class AlarmFailure(_Array):
-    """The result of a time report in which a handler has failed. That of any other is None."""
-
+    #: How many attempts in a row have failed, and why the last one has.
+    count: int
     text: str
-    #: Whether the alarm stays set, because its handler needs another release.
-    is_postponed: bool
+    #: Whether that attempt was cut short, instead of being rejected.
+    is_interruption: bool
+
+
+class StartAttempts(_Array, tag="start"):
+    turn: Turn
+    names: list[str]
+
+
+class EndAttempt(_Array, tag="end"):
+    name: str
+
+
+class RetryAlarm(_Array, tag="retry"):
+    """Ends the attempt, and sets the alarm again."""
+
+    name: str
+    seconds: float
+    failure: AlarmFailure
+
+
+#: What a command can do.
+AlarmChange = SetAlarm | SetEarlyAlarm | CancelAlarm
+#: What an entry can have. The last three need `ALARM_ATTEMPT_FORMAT`.
+AlarmStep = AlarmChange | PassTime | StartAttempts | EndAttempt | RetryAlarm
 
 
 class Entry(_Array):
@@ -66,7 +93,7 @@ class Entry(_Array):
     tables: list[TableChange]
     #: The new values of the fields that are not tables.
     fields: dict[str, bytes]
-    alarms: list[AlarmChange | PassTime]
+    alarms: list[AlarmStep]
     #: The whole encoded schema, if this entry extends it.
     schema: bytes | None = None
     #: The version of the leader's state. The log does not say otherwise whether a migration has succeeded.
@@ -79,7 +106,6 @@ class Entry(_Array):
 _BLANK_ENTRY: Final = ENTRY_PREFIX + bytes(400)
 _encode_into: Final = msgpack.Encoder().encode_into
 _decode: Final = msgpack.Decoder(Entry).decode
-decode_alarm_failure: Final = msgpack.Decoder(AlarmFailure | None).decode
 
 
 def encode_entry(entry: Entry) -> bytes:

@@ -5,7 +5,7 @@ It has the framing and the head of other classes' states, but its rows need no c
 
 import copy
 from collections.abc import AsyncIterable, AsyncIterator, Iterator
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +20,7 @@ from ..._util.collector import without_collections
 from ..kit.interface import KitReading
 from ..kit.slot import KitSlot
 from .contents import Contents
+from .log_entries import AlarmFailure, Turn
 from .schema import Schema, decode_schema
 
 
@@ -56,6 +57,14 @@ class _AlarmTimes(_Row, tag="times"):
     alarms: dict[str, float]
 
 
+class _RunningAttempts(_Row, tag="running"):
+    alarms: dict[str, Turn]
+
+
+class _AlarmFailures(_Row, tag="failures"):
+    alarms: dict[str, AlarmFailure]
+
+
 class _KitChunk(_Row, tag="kit"):
     """The next bytes of the kit's own state."""
 
@@ -64,7 +73,16 @@ class _KitChunk(_Row, tag="kit"):
 
 END_ROW: Final = row(msgpack.encode(None))
 decode_row: Final = msgpack.Decoder(
-    _KitChunk | SchemaRow | FieldRow | TableRows | _Clock | _FreshAlarms | _AlarmTimes | None
+    _KitChunk
+    | SchemaRow
+    | FieldRow
+    | TableRows
+    | _Clock
+    | _FreshAlarms
+    | _AlarmTimes
+    | _RunningAttempts
+    | _AlarmFailures
+    | None
 ).decode
 
 
@@ -76,7 +94,7 @@ def capture(contents: Contents, format: int, facts: dict[str, Any]) -> Iterator[
 
     The rows of the kit and `END_ROW` must follow.
     """
-    alarms = contents.alarms
+    alarms, attempts = contents.alarms, contents.attempts
     first_rows = [
         [MAGIC, format, {**facts, "fields": {}, "commands": {}, DATASTORE_KEY: True}],
         SchemaRow(contents.encoded_schema),
@@ -84,16 +102,18 @@ def capture(contents: Contents, format: int, facts: dict[str, Any]) -> Iterator[
         _Clock(alarms.passed, alarms.term, alarms.told, alarms.shortest),
     ]
     tables = {name: copy.copy(table) for name, table in contents.tables.items()}
-    values = _values(first_rows, tables, alarms.fresh.copy(), alarms.times.copy())
+    alarm_rows = chain(
+        map(_FreshAlarms, _in_pieces(alarms.fresh.copy())),
+        map(_AlarmTimes, _in_pieces(alarms.times.copy())),
+        map(_RunningAttempts, _in_pieces(attempts.running.copy())),
+        map(_AlarmFailures, _in_pieces(attempts.failures.copy())),
+    )
+    values = _values(chain(first_rows, alarm_rows), tables)
     return (row(msgpack.encode(value)) for value in values)
 
 
-def _values(
-    first_rows: list[Any], tables: dict[str, ByteTable], fresh: dict[str, tuple[int, float]], times: dict[str, float]
-) -> Iterator[Any]:
+def _values(first_rows: Iterator[Any], tables: dict[str, ByteTable]) -> Iterator[Any]:
     yield from first_rows
-    yield from map(_FreshAlarms, _in_pieces(fresh))
-    yield from map(_AlarmTimes, _in_pieces(times))
     for name in sorted(tables):
         steps = ((key, data, len(key) + len(data)) for key, data in tables.pop(name).scan())
         yield from (TableRows(name, piece) for piece in pieces(steps) if piece)
@@ -192,6 +212,12 @@ class ContentsReader:
             contents.alarms.fresh.update(value.alarms)
         elif isinstance(value, _AlarmTimes):
             contents.alarms.times.update(value.alarms)
+        elif isinstance(value, _RunningAttempts):
+            for name, turn in value.alarms.items():
+                contents.attempts.start(name, turn)
+        elif isinstance(value, _AlarmFailures):
+            for name, failure in value.alarms.items():
+                contents.attempts.add_failure(name, failure)
         elif isinstance(value, _KitChunk):
             self.kit_reading = self.kit_reading or self._kit.load().new_reading()
             yield from without_collections(self.kit_reading.take(value.data))

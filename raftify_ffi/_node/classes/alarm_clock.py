@@ -11,7 +11,7 @@ from ..._calls.calls import Path, beginning_of
 from ..._classes.definition.methods import Command
 from ..._classes.definition.replicated import signature_of
 from ..._classes.timed import MAX_ALARMS_PER_COMMAND, Timed, timed_at
-from ..._errors import OTHER_RELEASE, ApplyError, LeadershipLost, RaftError, Refused
+from ..._errors import ApplyError, LeadershipLost, RaftError
 from ..._ffi.logs import NodeLog
 from ..._ffi.timeouts import DEFAULT
 from ..._formats import EARLY_TIME_REPORT_FORMAT, prefix_for
@@ -150,12 +150,10 @@ class AlarmClock:
 
         try:
             report = internal_call(machine, names, Timed.pass_time, term, now, machine.index)
-            machine.check_time_report(await self._caller.propose(report, DEFAULT))
+            await self._caller.propose(report, DEFAULT)
         except ApplyError as error:
             # A call that was overtaken by a new version or library format was not applied, and is retried.
-            if error.committed and isinstance(error, Refused) and error.code == OTHER_RELEASE:
-                self._tasks.failed(task, f"its alarms stay set until another release leads: {error}", as_leader=True)
-            elif error.committed:
+            if error.committed:
                 text = "an alarm handler failed, and will not be retried: %s"
                 NodeLog(self._raft.node_id).error(text, error, extra={"term": term})
                 self._tasks.failed(task, f"its alarms are lost: {error}. Fix the handler", as_leader=True)
@@ -206,7 +204,7 @@ def _when(machine: Machine, names: PartPath, term: int, now: float, noticed: dic
         interval = min(max(_MIN_REPORT_INTERVAL_S, _MAX_LATE_FRACTION * left), _MAX_REPORT_INTERVAL_S)
         when = _reported_at(part, term) + min(left, interval)
     if has_fresh_alarms(part):
-        delay = min(part._MAX_START_DELAY_S, _MAX_REPORT_INTERVAL_S)
+        delay = min(part._MAX_START_DELAY_S, alarms._MAX_START_DELAY_S, _MAX_REPORT_INTERVAL_S)
         if len(alarms.fresh) >= MAX_ALARMS_PER_COMMAND:
             delay = 0.0  # one command starts them all, so they must not accumulate
         elif alarms.fresh:

@@ -131,7 +131,7 @@ class UnreportedTime:
 def time_left(part: Timed) -> float | None:
     """Returns the seconds from the last report until the part's next alarm, or None if none is counting down."""
     own = part._own_alarms()
-    times = (part.alarms.next(), None if own is None else own.next())
+    times = (part.alarms._until_report(), None if own is None else own.next())
     return min((left for left in times if left is not None), default=None)
 
 

@@ -21,9 +21,10 @@ from ..._ffi.offline import inspect
 from ..._util.threads import in_thread
 from ..classes.class_services import ClassServices
 from ..classes.development_advice import add_development_advice, with_development_advice
-from ..leadership import Member
+from ..leadership import LibraryMember, Member
 from ..node_caller import NodeCaller
 from ..services import NodeAccess
+from .alarm_turns import AlarmTurns
 from .datastore_host import DatastoreHost
 from .kit_services import KitServices
 from .own_quota import watch_own_quota
@@ -69,10 +70,13 @@ class DatastoreServices(ClassServices):
 
     def spawn_tasks(self, raft: Member, caller: NodeCaller) -> list[asyncio.Task[None]]:
         work = watch_own_quota(self._node, self._config, self._machine.work.plan.state_quota, self._reports)
+        member = LibraryMember(raft, caller.begun)
+        turns = AlarmTurns(member, caller, self._node, self._machine, self._reports, caller.caught_up)
         return [
             *super().spawn_tasks(raft, caller),
             self._node.spawn("own_quota", "the quota check", work),
             self._node.spawn("kit", "the kit", self._kit.run(raft, caller)),
+            self._node.spawn("alarm_turns", "the alarm turns", turns.run()),
         ]
 
     async def after_stop(self, applier: Applier, timeout: float) -> None:

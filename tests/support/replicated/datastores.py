@@ -1,11 +1,14 @@
 """Drives a datastore as a leader and a follower do, without a cluster."""
 
+import math
 from collections.abc import Callable
 from typing import Any
 
 from raftify_ffi import Replicated
 from raftify_ffi._classes.definition.replicated import signature_of
 from raftify_ffi._classes.timed import Timed
+from raftify_ffi._datastore.commands.alarm_calls import FireAlarm, OwnTurn, StartTurn, encode_alarm_call
+from raftify_ffi._datastore.state.log_entries import Turn
 from raftify_ffi._errors import Refused, apply_error
 from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._machine.base import Machine
@@ -78,6 +81,19 @@ class Pair:
 
     def time_report(self, seconds: float) -> bytes:
         return self.leader.reserved_prefix + self.encode(Timed.pass_time, TERM, seconds, self.index)
+
+    def start_turn(self) -> list[bytes]:
+        """Records an attempt for each alarm that is due, and returns the calls that fire them. They have unlimited time."""
+        own = self.leader.binding.own_turn = OwnTurn(Turn(1, self.index), seconds=-math.inf)  # type: ignore[attr-defined]
+        self.commit(encode_alarm_call(StartTurn(own.turn, 1000)))
+        return [encode_alarm_call(FireAlarm(own.turn, name)) for name in own.names]
+
+    def fire_alarms(self, seconds: float) -> dict[str, str]:
+        """Reports the time, runs the handlers, and returns why each alarm is failing."""
+        self.commit(self.time_report(seconds))
+        self.commit(*self.start_turn())
+        failures = self.follower.binding.contents.attempts.failures  # type: ignore[attr-defined]
+        return {name: failure.text for name, failure in failures.items()}
 
     async def upgrade(self, version: int) -> None:
         self.index += 1

@@ -686,41 +686,39 @@ async def test_an_alarm_fires_once_and_never_early():
     pair = Pair(Desk)
     pair.call(Desk.remind, "x", 10)
     for seconds in (0, 9, 9.5):
-        pair.commit(pair.time_report(seconds))
+        pair.fire_alarms(seconds)
     assert "x" not in pair.state.notes
 
     await pair.restart(Desk)
     pair.commit(pair.time_report(10))
-    pair.commit(pair.time_report(10), pair.time_report(10))
+    pair.commit(*pair.start_turn() * 2)
 
-    assert list(map(changes_of, pair.log[-2:])) == ["pass_time (notes: 1 row; alarms)", "pass_time (alarms)"]
+    assert list(map(changes_of, pair.log[-2:])) == ["on_alarm (notes: 1 row; alarms)", "skip_alarm (alarms)"]
     assert pair.state.alarms.next() is None
     await pair.assert_equal()
 
 
 def test_an_alarm_that_has_changed_earlier_in_the_batch_does_not_fire():
     pair = pair_with_due_alarms("a", "b", "cancelled", "moved")
-    pair.commit(pair.encode(Desk.remind, "cancelled", None), pair.encode(Desk.remind, "moved", 60), pair.time_report(1))
+    calls = pair.start_turn()
+    pair.commit(pair.encode(Desk.remind, "cancelled", None), pair.encode(Desk.remind, "moved", 60), *calls)
     assert (list(pair.state.notes), list(pair.state.alarms.fresh)) == (["a"], ["moved"])
 
 
-async def test_a_failing_handler_is_undone_and_reported():
+async def test_a_failing_handler_is_undone_and_retried():
     pair = pair_with_due_alarms("bad", "good")
-    (result,) = pair.commit(pair.time_report(1))
 
-    with pytest.raises(ApplyError, match="ValueError: no"):
-        pair.leader.check_time_report(result)
-    assert (list(pair.state.notes), pair.state.alarms.next()) == (["good"], None)
+    assert pair.fire_alarms(1) == {"bad": "ValueError: no"}
+    assert (list(pair.state.notes), list(pair.state.alarms.fresh)) == (["good"], ["bad"])
     await pair.assert_equal()
 
 
-def test_a_time_report_fires_as_many_handlers_as_fit_even_if_the_state_is_full():
-    pair = pair_with_due_alarms("long1", "long2", "long3")
-    pair.leader.node_host.max_proposal_size = 7000
+def test_a_handler_whose_entry_is_too_large_is_retried():
+    pair = pair_with_due_alarms("long", "short")
+    pair.leader.node_host.max_proposal_size = 2000
 
-    for fired in (2, 3):
-        pair.apply(*pair.prepare(pair.time_report(1), is_full=True))
-        assert len(pair.state.notes) == fired
+    assert "max_proposal_size" in pair.fire_alarms(1)["long"]
+    assert list(pair.state.notes) == ["short"]
 
 
 async def test_a_command_that_passes_time_itself_is_undone():

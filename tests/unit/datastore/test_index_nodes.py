@@ -23,7 +23,6 @@ from raftify_ffi import (
 from raftify_ffi._datastore.commands.draft_rows import DraftRows
 from raftify_ffi._datastore.indexes.index_entries import IndexEntries
 from raftify_ffi._datastore.indexes.row_reader import RowReader
-from raftify_ffi._datastore.state.log_entries import decode_alarm_failure
 from raftify_ffi._migrations import slices
 from raftify_ffi._model.prepare import FULL
 from raftify_ffi._new_machine import new_machine
@@ -135,9 +134,8 @@ def test_an_alarm_handler_looks_rows_up_and_is_undone_for_a_duplicate():
     pair.call(Plain.remind, "user-0 to ann")
     pair.call(Plain.remind, "user-1 to ann")
 
-    reports = [pair.commit(pair.time_report(seconds))[0] for seconds in (0, 5, 10, 15)]
-    (failure,) = filter(None, map(decode_alarm_failure, reports))
-    assert "has the same email" in failure.text
+    pair.fire_alarms(0)
+    assert "has the same email" in pair.fire_alarms(5)["user-1 to ann"]
     assert emails(pair.follower) == ["ann", "user-1"]
 
 

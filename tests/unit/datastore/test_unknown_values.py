@@ -688,16 +688,13 @@ def test_an_alarm_that_needs_a_newer_release_stays_set_and_blocks_no_other():
             desk.alarms.set(name, 1)
 
     deployment = rolled_back(desk(OldUser), desk(NewUser), fill)
-    *_, result = [deployment.commit(deployment.time_report(seconds))[0] for seconds in (0, 1, 1)]
-    with pytest.raises(Refused, match=r"does not declare User\.nick") as raised:
-        deployment.leader.check_time_report(result)
-    assert raised.value.code == "raftify.other_release"
-
-    deployment.commit(deployment.time_report(1))
-    alarms = deployment.state.alarms
-    assert (list(deployment.state.archive), alarms.times) == (["cy"], {"ann": alarms.passed + 5})
+    for seconds in range(0, 120, 10):
+        failures = deployment.fire_alarms(seconds)
+    assert "does not declare User.nick" in failures["ann"]
+    assert list(deployment.state.archive) == ["cy"]
 
     deployment.lead(desk(NewUser))
-    for seconds in (6, 6):
-        deployment.commit(deployment.time_report(seconds))
+    for seconds in (120, 125):  # its delay has not grown
+        deployment.fire_alarms(seconds)
+    alarms = deployment.state.alarms
     assert (deployment.state.archive["ann"], alarms.next()) == (NewUser("Ann", "A"), None)
