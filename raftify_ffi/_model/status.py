@@ -216,7 +216,7 @@ class Status:
     certificate_renewal_due: int | None = None
     #: A condition that the store reports. For SQL, it names a transaction that has held the write lock for seconds.
     #: For a class, it lists the warnings about its code. For a datastore, it names a command that was slow in the last
-    #: minute.
+    #: minute, and the alarms whose handler is failing.
     store_notice: str | None = None
     #: The results that clients have not read yet. None if the node is not running.
     replies: ReplyStatus | None = None

@@ -13,7 +13,6 @@ from typing import Final
 
 from ..._calls.caller import Caller
 from ..._classes.definition.interface import ALARM_HANDLER
-from ..._classes.timed import MAX_ALARMS_PER_COMMAND
 from ..._datastore.commands.alarm_calls import AlarmCall, EndTurn, FireAlarm, OwnTurn, StartTurn, encode_alarm_call
 from ..._datastore.commands.alarm_run import has_alarm_handler, shown_name
 from ..._datastore.machine import DatastoreMachine
@@ -29,8 +28,10 @@ from ..leadership import CANNOT_LEAD, Member
 from ..running import RunningNode
 from ..store_reports import StoreReports
 
-#: A turn takes twice as many alarms as the previous one has had time for, and at least this many.
+#: A turn takes twice as many alarms as the previous one has had time for, within this range. It leaves half of the
+#: session's window to the application.
 _MIN_TURN_ALARMS: Final = 16
+_MAX_TURN_ALARMS: Final = 512
 #: How often the leader checks on the attempts of other nodes, and the delay after a call has failed, in seconds.
 _POLL_INTERVAL_S: Final = 1.0
 #: The shortest interval at which every node looks at the attempts, in seconds.
@@ -207,7 +208,7 @@ class AlarmTurns:
 
     async def _take_turn(self, binding: Binding) -> None:
         handled = 0 if self._latest is None else len(self._latest.durations)
-        max_alarms = min(max(_MIN_TURN_ALARMS, 2 * handled), MAX_ALARMS_PER_COMMAND)
+        max_alarms = min(max(_MIN_TURN_ALARMS, 2 * handled), _MAX_TURN_ALARMS)
         own = OwnTurn(Turn(self._raft.node_id, secrets.randbits(63)))
 
         self._current, self._latest, binding.own_turn = own.turn, own, own

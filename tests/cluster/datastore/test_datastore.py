@@ -130,14 +130,20 @@ async def test_a_command_that_exits_is_logged_with_its_traceback(raft_cluster, c
     assert logged.exc_info[0] is SystemExit
 
 
-async def test_alarms_fire_and_a_failing_handler_is_reported(raft_cluster, caplog):
+async def test_alarms_fire_and_a_failing_handler_is_reported_and_retried(raft_cluster, caplog):
     cluster = await raft_cluster(Desk, 1)
     await cluster.call(Desk.sign_up, "ann")
     await cluster.call(Desk.expire, "nobody")
     await cluster.call(Desk.expire, "ann")
 
     await until(lambda: not cluster.leader.store.users)
-    await until(lambda: "an alarm handler failed, and will not be retried: KeyError: 'nobody'" in caplog.text)
+    text = "on_alarm has failed for the alarm 'nobody', and will be retried: KeyError: 'nobody'"
+    raft = cluster.leader.raft
+    await until(lambda: text in caplog.text and text in (raft.status.store_notice or ""))
+    assert (raft.status.store_alarm, raft.status.failing_tasks) == (None, ())  # so `health` passes
+
+    await cluster.call(Desk.sign_up, "nobody")
+    await until(lambda: not cluster.leader.store.users and "on_alarm" not in (raft.status.store_notice or ""))
 
 
 async def test_the_quota_and_the_size_of_an_entry_are_enforced(raft_cluster):

@@ -5,6 +5,7 @@ import sys
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 from uuid import UUID, uuid4
 
 from raftify_ffi import Config, Datastore, Refused, Table, Timed, command, query, run
@@ -50,7 +51,18 @@ class Tracker(Datastore, Timed):
         self.writes += 1
         self.alarms.set(name, seconds)
 
+    @command
+    def remind_all(self, names: list[str]) -> None:
+        for name in names:
+            self.alarms.set(name, 0)
+
     def on_alarm(self, name: str) -> None:
+        if name.startswith("wait"):
+            print(f"waiting in {name}", flush=True)
+            while not Path(name.partition(" for ")[2]).exists():
+                time.sleep(0.05)
+        if name.startswith("fail"):
+            Path(name.partition(" without ")[2]).stat()
         self.reminders.setdefault(name, []).append(uuid4())
 
     @command

@@ -12,7 +12,7 @@ from raftify_ffi._datastore.state.log_entries import Turn
 from raftify_ffi._errors import Refused, apply_error
 from raftify_ffi._formats import NEWEST_FORMAT
 from raftify_ffi._machine.base import Machine
-from raftify_ffi._model.prepare import WAIT, PrepareBatch, Proposal, Verdict
+from raftify_ffi._model.prepare import WAIT, DiskRoom, PrepareBatch, Proposal, Verdict
 from raftify_ffi._model.store import placed
 from raftify_ffi._new_machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
@@ -48,10 +48,10 @@ class Pair:
     def encode(self, method: Any, /, *arguments: Any, **named: Any) -> bytes:
         return self.leader.interface.beginning(method.name) + signature_of(method).write(arguments, named)
 
-    def prepare(self, *calls: bytes, is_full: bool = False) -> list[Verdict]:
+    def prepare(self, *calls: bytes, is_full: bool = False, disk: DiskRoom | None = None) -> list[Verdict]:
         proposals = [Proposal(call, None) for call in calls]
         version = self.leader.interface.version
-        batch = PrepareBatch(proposals, 100.0 + self.index, version, NEWEST_FORMAT, is_full, 0, lambda: None)
+        batch = PrepareBatch(proposals, 100.0 + self.index, version, NEWEST_FORMAT, is_full, 0, lambda: None, disk=disk)
         return self.leader.prepare(batch)  # type: ignore[attr-defined,no-any-return]
 
     def apply(self, entry: Any) -> bytes:

@@ -14,6 +14,7 @@ from uuid import uuid4
 import pytest
 
 from raftify_ffi import UniqueViolation, kit
+from raftify_ffi.testing import advance_time
 from support.harness import one_node
 from support.polling import TIMEOUT
 from support.restarts.recipe import Page
@@ -114,7 +115,7 @@ def test_the_alarm_of_an_offer_removes_its_price(tmp_path: Path) -> None:
     offers.offer("tea", 3)
     assert dict(offers.prices) == {"tea": 3}
 
-    offers.on_alarm("tea")
+    advance_time(offers, "1h")
     assert dict(offers.prices) == {}
 
 

@@ -40,7 +40,7 @@ from raftify_ffi._datastore.commands import batch, draft_rows
 from raftify_ffi._datastore.commands.table_draft import TableDraft
 from raftify_ffi._datastore.rows.row_type import RowType
 from raftify_ffi._datastore.state.log_entries import ENTRY_PREFIX
-from raftify_ffi._model.prepare import FULL, WAIT
+from raftify_ffi._model.prepare import FULL, WAIT, DiskRoom
 from raftify_ffi._new_machine import new_machine
 from raftify_ffi._tables.byte_table import ByteTable
 from raftify_ffi.testing._states import snapshot_of
@@ -719,6 +719,16 @@ def test_a_handler_whose_entry_is_too_large_is_retried():
 
     assert "max_proposal_size" in pair.fire_alarms(1)["long"]
     assert list(pair.state.notes) == ["short"]
+
+
+def test_a_short_disk_admits_only_the_handlers_that_shrink_the_state():
+    pair = pair_with_due_alarms("long", "x")
+    pair.call(Desk.note, "x", "old" * 100)
+    for verdict in pair.prepare(*pair.start_turn(), disk=DiskRoom(0, 1 << 20, "the disk is short")):
+        pair.apply(verdict)
+
+    assert (list(pair.state.notes), list(pair.state.alarms.fresh)) == (["x"], ["long"])
+    assert pair.leader.binding.own_turn.errors == {"long": "the write was rejected, because the disk is short"}
 
 
 async def test_a_command_that_passes_time_itself_is_undone():
