@@ -6,7 +6,6 @@ from typing import Final
 
 from .._classes.timed import Alarms, Timed
 from .._context.moment import MomentAlone
-from .._datastore.datastore import Datastore
 from .._errors import InvalidArgument
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
 
@@ -67,8 +66,8 @@ def advance_time(store: Timed, seconds: Duration) -> None:
 
 def _alarms_of(store: Timed) -> Alarms:
     name = type(store).__name__
-    if not isinstance(store, Datastore) or not isinstance(store, Timed):
-        raise InvalidArgument(f"{name} is not a datastore with alarms; pass an object of a class(Datastore, Timed)")
+    if not isinstance(store, Timed):
+        raise InvalidArgument(f"{name} has no alarms; pass an object of a class that derives from Timed")
     if type(store.raft) is not MomentAlone:
         raise InvalidArgument(f"this {name} belongs to a node, which fires its alarms itself; pass a new {name}()")
     return store.alarms

@@ -47,7 +47,7 @@ _PRESUMED_SECONDS: Final = 30.0
 #: This keeps the entry of a failure within the slack that the engine allows a rewritten entry.
 _MAX_FAILURE_CHARS: Final = 200
 _MAX_SHOWN_NAME_CHARS: Final = 80
-#: The names of a turn, or the failures of those that were interrupted, take at most this share of an entry.
+#: The share of an entry that a turn may need for recording its attempts, or their interruptions.
 _NAMES_SHARE: Final = 1 / 2
 #: A bound on what an entry needs for each interrupted alarm, besides its name.
 _INTERRUPTION_BYTES: Final = 100

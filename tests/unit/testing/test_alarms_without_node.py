@@ -71,7 +71,7 @@ def test_a_handler_that_raises_is_undone_and_its_alarm_stays_due():
 def test_mistakes_are_explained():
     with pytest.raises(InvalidArgument, match="belongs to a node"):
         advance_time(Pair(Bell).state, 1)
-    with pytest.raises(InvalidArgument, match="not a datastore with alarms"):
+    with pytest.raises(InvalidArgument, match="has no alarms"):
         pending_alarms(Bell)
     for seconds in (-1, math.inf, "soon"):
         with pytest.raises(InvalidArgument, match="cannot advance"):
