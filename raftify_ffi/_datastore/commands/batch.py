@@ -106,6 +106,8 @@ class BatchRun:
     # ---- commands ----------------------------------------------------------------------------------------------------
 
     def _verdict(self, call: bytes) -> Verdict:
+        if call.startswith(ALARM_PREFIX):
+            return self._alarm_run().verdict(call)
         if is_kit_command(call):
             return self._judge_kit_call(call)
         if len(call) >= self._machine.judged_command_size:
@@ -113,9 +115,6 @@ class BatchRun:
                 checked_growth(self._machine, call)
             except (Refused, QuotaExceeded) as error:
                 return error.with_traceback(None)  # its frames would keep the batch in a reference cycle
-
-        if call.startswith(ALARM_PREFIX):
-            return self._alarm_run().verdict(call)
 
         verdict: Verdict | PassTime
         try:
