@@ -31,6 +31,7 @@ import records
 from builds import require_optimised_build
 from cluster import DATA, HERE, Node, build, drivers, syncs_per_second
 from turns import OLDER, OLDER_PYTHON, Cell, Row, Side, delayed_ports, positive, table, take_turns
+lazy import datastore_jobs
 lazy import datastore_reads
 lazy import datastore_rows  # it needs pydantic
 
@@ -180,6 +181,7 @@ def main() -> int:
     )
     parser.add_argument("--rows", action="store_true", help="only a datastore's writes, with four kinds of rows")
     parser.add_argument("--queries", action="store_true", help="only a datastore's queries, reports and watches")
+    parser.add_argument("--jobs", action="store_true", help="only the rate of jobs, with and without a datastore")
     parser.add_argument("--restart", action="store_true", help="only the restart of a datastore with two indexes")
     parser.add_argument(
         "--inflight",
@@ -199,7 +201,7 @@ def main() -> int:
             parser.error(f"{name} stores only orders; add --records")
     if args.reads and {"c", *LOOKUPS}.isdisjoint(args.drivers or DEFAULT):
         parser.error(f"--reads needs one of these drivers: c, {', '.join(LOOKUPS)}")
-    needs_no_driver = args.atomic or args.datastore or args.indexes or args.rows or args.queries or args.restart
+    needs_no_driver = any((args.atomic, args.datastore, args.indexes, args.rows, args.queries, args.jobs, args.restart))
     measures_all = not (args.drivers or args.archive or args.records or needs_no_driver)
     if args.atomic or measures_all:
         atomic.measure()
@@ -211,6 +213,8 @@ def main() -> int:
         datastore_rows.measure_calls()
     if args.queries:
         datastore_reads.measure()
+    if args.jobs:
+        datastore_jobs.measure()
     if args.restart:
         datastore_rows.measure_restart()
     if needs_no_driver:

@@ -114,7 +114,7 @@ class Watched:
         self._count -= len(tokens)
 
     def listed_changes(self, commands: int) -> bytes | None:
-        """Like `changed_by`, but lists the queries if it can, so that those of another store need not run again."""
+        """Like `changed_by`, but lists the queries if it can, so that another store's queries need not run again."""
         if self._commands < commands:
             for key in list(self._by_key):
                 self._report(key)

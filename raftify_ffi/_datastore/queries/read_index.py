@@ -79,7 +79,7 @@ class ReadIndex:
         self._size = 0
         #: By their queries, oldest first.
         self._watches: OrderedDict[bytes, WatchedRun] = OrderedDict()
-        #: Only those that have readers.
+        #: An entry is removed with its last reader.
         self.spaces: dict[Space, _Readers] = {}
         self.changed: list[int] = []
 

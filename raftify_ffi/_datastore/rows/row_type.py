@@ -151,7 +151,7 @@ class RowType(TableType):
         return NODEFAULT
 
     def check_key(self, key: Any) -> None:
-        """An existing key may break a constraint, and so may those of `__init__` and `upgrade`."""
+        """An existing key may break a constraint, and so may a key from `__init__` or `upgrade`."""
         if self.key.check is not None:
             super().check_key(key)
         if self._key_constraints is None or not _is_in_checked_command():

@@ -91,7 +91,7 @@ class Outbox[V = Any](OutboxField):
         idempotency_key: str | None = None,
         at: datetime | None = None,
     ) -> None:
-        """Adds a job when the running command commits. The options are those of `Queue.put`."""
+        """Adds a job when the running command commits. It takes the same options as `Queue.put`."""
         if not self._where:
             raise InvalidArgument(
                 f"{self!r} belongs to no class; declare it in the body of a Datastore, as in `mails: Outbox[Mail]`"
@@ -112,7 +112,7 @@ class Outbox[V = Any](OutboxField):
         put_job(self._where, Job(self._where.rpartition(".")[2], queue, call, growth, (put, *arguments[1:])))
 
     def _shown(self, jobs: list[Job]) -> list[PutJob[V]]:
-        """Returns those that the queue would have."""
+        """Returns the jobs that the queue would have."""
         shown, keys = [], set[str | None]()
         for job in jobs:
             (new, ttl, key), *date = job.arguments
