@@ -413,7 +413,8 @@
  * them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
  * QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
  * before its last command was applied and whose answer it may have changed since. Once a record has been listed,
- * the library repeats the query with a new token.
+ * the library repeats the query with a new token. Since 0.10.0, it also repeats all watched queries within 30
+ * seconds of a batch that has listed only some.
  *
  * Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
  * queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that
@@ -2177,6 +2178,21 @@ raftify_status raftify_answer(struct raftify_node *node,
                               struct raftify_error **error);
 
 /**
+ * Answers several QUERY records, each as with raftify_answer. The node's thread is woken once, and the answers for
+ * one client can share a message.
+ *
+ * answers, len: packed as for raftify_apply_done_packed, with each record's token in place of the index; copied.
+ *   If the buffer is malformed, no query is answered.
+ * error: optional; receives an error object on failure.
+ * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+ *   Since: 0.10.0.
+ */
+raftify_status raftify_answer_packed(struct raftify_node *node,
+                                     const uint8_t *answers,
+                                     size_t len,
+                                     struct raftify_error **error);
+
+/**
  * Answers a QUERY without running it, because other queries have delayed it for longer than its record allows. Its
  * caller is told that the node is overloaded. A watched query is repeated later.
  *
@@ -2619,6 +2635,26 @@ raftify_status raftify_client_query_stale(struct raftify_client *client,
                                           size_t len,
                                           int64_t timeout_ms,
                                           struct raftify_error **error);
+
+/**
+ * Runs several queries, each as with raftify_client_query without `seen`. Either all are accepted or none is. They
+ * share a message to the node, but each has its own COMPLETION, in any order, and can be withdrawn separately.
+ *
+ * first_token, data, len, lens, count: as for raftify_propose_row.
+ * stale: nonzero to run them as with raftify_client_query_stale.
+ * timeout_ms, error: as for raftify_client_propose.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.10.0.
+ */
+raftify_status raftify_client_query_row(struct raftify_client *client,
+                                        uint64_t first_token,
+                                        const uint8_t *data,
+                                        size_t len,
+                                        const uint64_t *lens,
+                                        size_t count,
+                                        int32_t stale,
+                                        int64_t timeout_ms,
+                                        struct raftify_error **error);
 
 /**
  * Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket

@@ -6,7 +6,7 @@ use raftify_engine::machine::{BatchTime, MachineAnswer, Outcome};
 use raftify_engine::{Committed, Error, ErrorCode, Result};
 
 use crate::error::{ErrorObject, raftify_status};
-use crate::machine::outcome;
+use crate::machine::{borrowed_outcome, outcome};
 use crate::node::{NodeHandle, OpenNode};
 use crate::open_requests::Kind;
 use crate::pointer::{call, invalid, place, slice, slice_mut, words};
@@ -69,7 +69,12 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N]> {
     Ok(*first)
 }
 
-pub(crate) fn unpack(mut rest: &[u8]) -> Result<Vec<(u64, Outcome)>> {
+pub(crate) fn unpack(packed: &[u8]) -> Result<Vec<(u64, Outcome)>> {
+    unpack_with(packed, outcome)
+}
+
+/// Splits packed outcomes. `convert` gets the failure flag and the data of each.
+fn unpack_with<'a, T>(mut rest: &'a [u8], convert: impl Fn(i32, &'a [u8]) -> T) -> Result<Vec<(u64, T)>> {
     let mut outcomes = Vec::new();
     while !rest.is_empty() {
         let index = u64::from_le_bytes(take(&mut rest)?);
@@ -79,7 +84,7 @@ pub(crate) fn unpack(mut rest: &[u8]) -> Result<Vec<(u64, Outcome)>> {
             .split_at_checked(len)
             .ok_or_else(|| invalid(format!("the outcome at index {index} extends beyond the end of the buffer")))?;
         rest = after;
-        outcomes.push((index, outcome(i32::from(failed != 0), data)));
+        outcomes.push((index, convert(i32::from(failed != 0), data)));
     }
     Ok(outcomes)
 }
@@ -201,9 +206,31 @@ pub unsafe extern "C" fn raftify_answer(
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe {
-        call(node, error, |node| match (failed, slice(data, len, "data")?) {
-            (0, result) => node.node().query_result(token, result),
-            (_, message) => node.node().answer_query(token, outcome(failed, message)),
+        call(node, error, |node| {
+            node.node().answer_queries([(token, borrowed_outcome(failed, slice(data, len, "data")?))])
+        })
+    }
+}
+
+/// Answers several QUERY records, each as with raftify_answer. The node's thread is woken once, and the answers for
+/// one client can share a message.
+///
+/// answers, len: packed as for raftify_apply_done_packed, with each record's token in place of the index; copied.
+///   If the buffer is malformed, no query is answered.
+/// error: optional; receives an error object on failure.
+/// Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, CLOSED, FORKED.
+///   Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_answer_packed(
+    node: *mut NodeHandle,
+    answers: *const u8,
+    len: usize,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(node, error, |node| {
+            node.node().answer_queries(unpack_with(slice(answers, len, "answers")?, borrowed_outcome)?)
         })
     }
 }

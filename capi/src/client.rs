@@ -374,6 +374,38 @@ pub unsafe extern "C" fn raftify_client_query_stale(
     }
 }
 
+/// Runs several queries, each as with raftify_client_query without `seen`. Either all are accepted or none is. They
+/// share a message to the node, but each has its own COMPLETION, in any order, and can be withdrawn separately.
+///
+/// first_token, data, len, lens, count: as for raftify_propose_row.
+/// stale: nonzero to run them as with raftify_client_query_stale.
+/// timeout_ms, error: as for raftify_client_propose.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED; in the COMPLETION those of raftify_query. Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_client_query_row(
+    client: *mut ClientHandle,
+    first_token: u64,
+    data: *const u8,
+    len: usize,
+    lens: *const u64,
+    count: usize,
+    stale: i32,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe {
+        call(client, error, |client| {
+            let timeout = timeout(timeout_ms)?;
+            let (data, lens) = (slice(data, len, "data")?, slice(lens, count, "lens")?);
+            let queries = row(first_token, data, lens)?.into_iter();
+            let queries = queries.map(|(token, data)| (token, Query { data, stale: stale != 0, ..Query::default() }));
+            client.client.query_each(queries.collect(), timeout)
+        })
+    }
+}
+
 /// Like raftify_reserve_id, but sends the request to the cluster's leader. COMPLETION: `data` is a ticket
 /// as JSON.
 ///

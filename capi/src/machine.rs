@@ -309,8 +309,12 @@ pub unsafe extern "C" fn raftify_results_version(results: *const ResultsHandle) 
 
 /// Builds a command's outcome from its two parts. Invalid UTF-8 in an error message is replaced.
 pub(crate) fn outcome(failed: i32, data: &[u8]) -> raftify_engine::machine::Outcome {
+    borrowed_outcome(failed, data).map(<[u8]>::to_vec)
+}
+
+pub(crate) fn borrowed_outcome(failed: i32, data: &[u8]) -> Result<&[u8], String> {
     match failed {
-        0 => Ok(data.to_vec()),
+        0 => Ok(data),
         _ => Err(String::from_utf8_lossy(data).into_owned()),
     }
 }

@@ -83,7 +83,8 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 /// them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
 /// QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
 /// before its last command was applied and whose answer it may have changed since. Once a record has been listed,
-/// the library repeats the query with a new token.
+/// the library repeats the query with a new token. Since 0.10.0, it also repeats all watched queries within 30
+/// seconds of a batch that has listed only some.
 ///
 /// Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
 /// queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that

@@ -134,10 +134,10 @@ impl Sink for NodeSink {
         }
     }
 
-    fn query(&self, query: MachineQuery) {
+    fn queries(&self, batch: Vec<MachineQuery>) {
         match &self.machine {
-            Some(machine) => machine.query(query),
-            None => self.queue.push(Record::query(self.number, query)),
+            Some(machine) => batch.into_iter().for_each(|query| machine.query(query)),
+            None => self.queue.push_all(batch.into_iter().map(|query| Record::query(self.number, query))),
         }
     }
 

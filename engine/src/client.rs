@@ -70,7 +70,7 @@ pub use repeat::{Repeat, Repetition, Schedule};
 use crate::address;
 use crate::credentials::Credentials;
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, Request, Timeout, Token};
+use crate::request::{Query, Reply, Request, Timeout, Token};
 use crate::sys::paths;
 use crate::sys::runtime::Runtime;
 use crate::transport::TlsFiles;
@@ -189,17 +189,16 @@ impl Client {
     }
 
     fn propose(&self, proposals: Vec<(Token, Bytes)>, kind: ProposalKind, timeout: Timeout) -> Result<()> {
-        if proposals.len() > MAX_PENDING {
-            return Err(Error::not_done(
-                ErrorCode::InvalidArgument,
-                format!(
-                    "{} proposals in one call; a client accepts {MAX_PENDING} at a time, so split them",
-                    proposals.len()
-                ),
-            ));
-        }
+        check_count(proposals.len(), "proposals")?;
         let bytes = proposals.iter().map(|(_, data)| data.len()).fold(0, usize::saturating_add);
         self.accept(proposals.len(), bytes, Input::Proposals { proposals, kind, timeout })
+    }
+
+    /// Accepts all of these queries, or none of them. They are sent together, and complete separately.
+    pub fn query_each(&self, queries: Vec<(Token, Query)>, timeout: Timeout) -> Result<()> {
+        check_count(queries.len(), "queries")?;
+        let bytes = queries.iter().map(|(_, query)| query.data.len()).fold(0, usize::saturating_add);
+        self.accept(queries.len(), bytes, Input::Queries { queries, timeout })
     }
 
     fn accept(&self, requests: usize, bytes: usize, input: Input) -> Result<()> {
@@ -271,6 +270,15 @@ impl Client {
     pub fn close(&self) {
         self.closing.notify_one();
     }
+}
+
+/// Rejects a call with more requests than a client could ever accept.
+fn check_count(count: usize, what: &str) -> Result<()> {
+    if count > MAX_PENDING {
+        let text = format!("{count} {what} in one call; a client accepts {MAX_PENDING} at a time, so split them");
+        return Err(Error::not_done(ErrorCode::InvalidArgument, text));
+    }
+    Ok(())
 }
 
 /// Sends a request to one node, without retrying or following redirects to the leader. Used to join a cluster and

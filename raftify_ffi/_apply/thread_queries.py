@@ -2,17 +2,22 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from .._errors import Closed, MachineFailed
+from .._errors import Closed, MachineFailed, RaftError
 from .._ffi.logs import NodeLog
 from .._ffi.node import NativeNode
 from .applier import Applier
 from .queries import Queries
 from .query import Query
 from .query_ticket import Ticket
+from .replies import OUTCOME
+
+#: A larger result is sent separately, which saves a copy.
+_MAX_PACKED_RESULT_BYTES: Final = 16 << 10
 
 
 class ThreadQueries(Queries):
@@ -58,16 +63,25 @@ class ThreadQueries(Queries):
         try:
             self._threads.run(new)
         finally:  # also after Ctrl-C
-            for token, ticket, query in passed:
-                answer = self._running[token]
-                if answer.done():
-                    self._ended(token, query.data, answer)
-                else:
-                    answer.add_done_callback(partial(self._ended, token, query.data))
-                del answer  # it may hold an error, whose traceback holds this frame
+            self._reply_to_finished(passed)
 
-                if ticket is not query.ticket:
-                    self._threads.share(query, ticket)
+    def _reply_to_finished(self, passed: list[tuple[int, Ticket, Query]]) -> None:
+        """Sends the small results in one call. The unfinished queries each reply when they end."""
+        packed: list[bytes] = []
+        for token, ticket, query in passed:
+            answer = self._running[token]
+            if answer.done():
+                self._ended(token, query.data, answer, packed if len(passed) > 1 else None)
+            else:
+                answer.add_done_callback(partial(self._ended, token, query.data))
+            del answer  # it may hold an error, whose traceback holds this frame
+
+            if ticket is not query.ticket:
+                self._threads.share(query, ticket)
+
+        if packed:
+            with suppress(RaftError):  # the node is stopping, which also ends the queries
+                self._node.answer_packed(b"".join(packed))
 
     def _new_query(self, ticket: Ticket, data: bytes) -> Query:
         future = self._loop.create_future()
@@ -79,7 +93,8 @@ class ThreadQueries(Queries):
                 query.work, query.watch = isolation.watch_work(ticket.token), ticket.token
         return query
 
-    def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any]) -> None:
+    def _ended(self, token: int, query: bytes, answer: asyncio.Future[Any], packed: list[bytes] | None = None) -> None:
+        """Replies to a query, or adds its result to `packed`."""
         shared = self._shared.get(query)
         if shared is not None and shared.future.done():
             del self._shared[query]
@@ -87,8 +102,13 @@ class ThreadQueries(Queries):
             return
         if (error := answer.exception()) is not None:
             self._failed(token, error)
+            return
+
+        result = answer.result()
+        if packed is not None and len(result) <= _MAX_PACKED_RESULT_BYTES:
+            packed += OUTCOME.pack(token, 0, len(result)), result
         else:
-            self._reply(token, answer.result(), failed=False)
+            self._reply(token, result, failed=False)
 
     def _failed(self, token: int, error: BaseException) -> None:
         is_stopping = self._threads.is_stopped or self._applier.has_ended

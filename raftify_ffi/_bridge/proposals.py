@@ -1,4 +1,4 @@
-"""Batches proposals and submits them to the library.
+"""Batches proposals and submits them to the library. A client's queries take the same path, in outboxes of their own.
 
 Proposals made in the same event loop iteration are submitted together, or in batches if they are small. If a caller proposes
 commands sequentially, each is submitted immediately.
@@ -13,38 +13,31 @@ reporting that it has stopped.
 """
 
 import asyncio
-from array import array
 from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from operator import itemgetter, methodcaller
 from typing import Any, Final, cast
 
 from .._errors import RaftError, with_unknown_outcome
-from .._ffi.client import NativeClient
-from .._ffi.node import NativeNode
 from .._ffi.timeouts import span
 from .._telemetry.histograms import Measures, ProposeTimer
 from .completions import TOKENS, Batch, Waiters
 from .cross_loop import OtherLoop
+from .senders import Sender
 lazy from .bridge import Bridge
 
-#: The maximum number of bytes to concatenate for one call. Beyond this, copying costs more than it saves.
-_MAX_JOINED_BYTES: Final = 4 << 20
-#: This many proposals are submitted without waiting for the end of the iteration. The cluster then replicates them while
-#: the event loop runs the other callers. Smaller batches would cost more in syncs and wake-ups than they gain.
-_FULL_BATCH_PROPOSALS: Final = 128
 #: Larger commands are limited by the disk. Splitting their batch would only make the log keep more spare segments.
 _SMALL_COMMAND_BYTES: Final = 2048
 _IS_CANCELLED: Final = methodcaller("cancelled")
 
 #: A queued proposal: (timeout in ms, future, command), or (timeout in ms, batch, commands) for `propose_many`. It is a
 #: plain tuple, because each proposal creates one.
-Item = tuple[int, "asyncio.Future[bytes] | Batch", "bytes | Sequence[bytes]"]
+Item = tuple[int, "asyncio.Future[Any] | Batch", "bytes | Sequence[bytes]"]
 #: Commands that are accepted or rejected together: one batch, or the commands of several callers with their futures.
-Part = tuple["Batch | Sequence[asyncio.Future[bytes]]", "Sequence[bytes]"]
+Part = tuple["Batch | Sequence[asyncio.Future[Any]]", "Sequence[bytes]"]
 
 
-class Outbox:
+class Outbox[T = bytes]:
     """Collects one event loop's proposals and submits them to the library once per iteration.
 
     If a caller proposes commands sequentially, each is submitted immediately.
@@ -52,13 +45,13 @@ class Outbox:
 
     __slots__ = (
         "_create_future",
+        "_full_batch",
         "_futures",
         "_has_batches",
-        "_in_session",
         "_is_sequential",
         "_loop",
         "_measures",
-        "_native",
+        "_sender",
         "_timer",
         "_waiters",
         "_waiting",
@@ -68,17 +61,16 @@ class Outbox:
         self,
         loop: asyncio.AbstractEventLoop,
         waiters: Waiters,
-        native: NativeNode | NativeClient,
-        in_session: bool,
+        sender: Sender,
         measures: Measures | None,
     ) -> None:
-        """`native` receives the proposals. `measures` is None for a client."""
+        """`measures` is None for a client."""
         self._measures = measures
         self._timer = None if measures is None else ProposeTimer(measures.propose)
-        self._native = native
-        self._in_session = in_session
+        self._sender = sender
+        self._full_batch = sender.full_batch
         self._loop = loop
-        self._create_future: Callable[[], asyncio.Future[bytes]] = loop.create_future
+        self._create_future: Callable[[], asyncio.Future[T]] = loop.create_future
         self._waiters = waiters
         #: The futures of this event loop, by token.
         self._futures = waiters.of(loop)
@@ -89,7 +81,7 @@ class Outbox:
         #: Whether the last iteration had a single call and nothing else pending, which indicates a sequential caller.
         self._is_sequential = False
 
-    def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[bytes]:
+    def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[T]:
         future = self._create_future()
         if not self._waiting:
             waiters = self._waiters
@@ -100,7 +92,7 @@ class Outbox:
                 return future
             self._loop.call_soon(self.flush)
         self._waiting.append((timeout_ms, future, command))
-        if len(self._waiting) >= _FULL_BATCH_PROPOSALS and len(command) <= _SMALL_COMMAND_BYTES:
+        if len(self._waiting) >= self._full_batch and len(command) <= _SMALL_COMMAND_BYTES:
             self.flush()
         return future
 
@@ -167,7 +159,7 @@ class Outbox:
         tokens = TOKENS.take(len(commands))
         self._waiters.expect(waiter, tokens, self._loop)
         try:
-            if self._submit(tokens, commands, timeout_ms, can_split=not isinstance(waiter, Batch)):
+            if self._sender.send_all(tokens[0], timeout_ms, commands, can_split=not isinstance(waiter, Batch)):
                 return
         except RaftError as error:
             self._waiters.forget(tokens)
@@ -185,23 +177,23 @@ class Outbox:
                 raise
         else:
             self._waiters.forget(tokens)
-            futures = cast("Sequence[asyncio.Future[bytes]]", waiter)
+            futures = cast("Sequence[asyncio.Future[T]]", waiter)
             half = len(commands) // 2
             self._submit_part((futures[:half], commands[:half]), timeout_ms)
             self._submit_part((futures[half:], commands[half:]), timeout_ms)
 
-    def _submit_one(self, future: asyncio.Future[bytes], command: bytes, timeout_ms: int) -> None:
+    def _submit_one(self, future: asyncio.Future[T], command: bytes, timeout_ms: int) -> None:
         token = TOKENS.one()
         self._futures[token] = future
         try:
-            self._native.propose(token, timeout_ms, command, self._in_session)
+            self._sender.send(token, timeout_ms, command)
         except BaseException as error:
             self._futures.pop(token, None)
             self._refused((future,), error)
             if not isinstance(error, Exception):
                 raise
 
-    def _refused(self, waiter: Batch | Sequence[asyncio.Future[bytes]], error: BaseException) -> None:
+    def _refused(self, waiter: Batch | Sequence[asyncio.Future[T]], error: BaseException) -> None:
         """Reports the rejection to the caller in the next loop iteration."""
         if self._measures is not None:
             self._measures.failed(error)
@@ -210,26 +202,7 @@ class Outbox:
             error.__traceback__ = error.__context__ = None
         self._loop.call_soon(_fail, waiter, error)
 
-    def _submit(self, tokens: range, commands: Sequence[bytes], timeout_ms: int, *, can_split: bool) -> bool:
-        """Returns False, and submits nothing, if the commands should be split. A node copies all commands of a call
-        into one buffer, which stays in memory as a whole even if the node has room for only one of them.
-        """
-        sizes = array("Q", map(len, commands))
-        is_group = not can_split and not self._in_session
-        if isinstance(self._native, NativeNode) and sum(sizes) > _MAX_JOINED_BYTES:
-            if can_split:
-                return False
-            if is_group:
-                self._native.propose_many(tokens[0], timeout_ms, commands)
-                return True
-
-        if is_group:
-            self._native.propose_group(tokens[0], timeout_ms, b"".join(commands), sizes)
-        else:
-            self._native.propose_row(tokens[0], timeout_ms, b"".join(commands), sizes, self._in_session)
-        return True
-
-    def give_up(self, waiter: asyncio.Future[bytes] | Batch) -> None:
+    def give_up(self, waiter: asyncio.Future[T] | Batch) -> None:
         """Stops the library from retrying a cancelled caller's commands.
 
         Takes effect in the next loop iteration, or before the next command is submitted.
@@ -239,19 +212,19 @@ class Outbox:
         if not self._loop.is_closed():
             self._loop.call_soon(withdrawals.flush)
 
-    def _withdraw(self, given_up: set[asyncio.Future[bytes] | Batch]) -> None:
+    def _withdraw(self, given_up: set[asyncio.Future[T] | Batch]) -> None:
         tokens = [token for token, waiter in self._futures.copy().items() if waiter in given_up]
         for waiter in given_up:
             if isinstance(waiter, Batch):
                 tokens.extend(range(waiter.first, waiter.end))
         if tokens:
             try:
-                self._native.withdraw(tokens)
+                self._sender.withdraw(tokens)
             except RaftError:
                 pass  # the node or client has stopped, so nothing is retried
 
 
-class CrossLoopOutbox(Outbox):
+class CrossLoopOutbox[T](Outbox[T]):
     """The outbox of an event loop other than the node's home loop. It monitors its own deadlines."""
 
     __slots__ = ("_default", "_other")
@@ -260,17 +233,16 @@ class CrossLoopOutbox(Outbox):
         self,
         other: OtherLoop,
         waiters: Waiters,
-        native: NativeNode | NativeClient,
-        in_session: bool,
+        sender: Sender,
         measures: Measures | None,
         default: float,
     ) -> None:
-        super().__init__(other.loop, waiters, native, in_session, measures)
+        super().__init__(other.loop, waiters, sender, measures)
         self._other = other
         #: The default timeout in seconds.
         self._default = default
 
-    def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[bytes]:
+    def put(self, command: bytes, timeout_ms: int) -> asyncio.Future[T]:
         future = super().put(command, timeout_ms)
         self._other.limit(future, span(timeout_ms, self._default))
         return future
@@ -281,25 +253,20 @@ class CrossLoopOutbox(Outbox):
         return batch
 
 
-class Outboxes(dict["asyncio.AbstractEventLoop | None", Outbox]):
+class Outboxes[T = bytes](dict["asyncio.AbstractEventLoop | None", Outbox[T]]):
     """The outboxes of a node or client, one per calling event loop. Empty in a forked child."""
 
     # Every proposal calls `here`. Without slots, proposals would be 1% slower.
     __slots__ = ()
 
-    def here(self) -> Outbox | None:
+    def here(self) -> Outbox[T] | None:
         """Returns the running event loop's outbox, if it has one."""
         return self.get(asyncio._get_running_loop())
 
 
-def outbox_of(
-    outboxes: Outboxes,
-    bridge: Bridge,
-    native: NativeNode | NativeClient,
-    in_session: bool,
-    measures: Measures | None,
-    default: float,
-) -> Outbox:
+def outbox_of[T](
+    outboxes: Outboxes[T], bridge: Bridge, sender: Sender, measures: Measures | None, default: float
+) -> Outbox[T]:
     """Returns the calling event loop's outbox. `default` is the default timeout in seconds."""
     loop = asyncio.get_running_loop()
     outbox = outboxes.get(loop)
@@ -311,9 +278,9 @@ def outbox_of(
 
         other = bridge.watch(loop)
         if other is None:
-            outbox = Outbox(loop, bridge.waiters, native, in_session, measures)
+            outbox = Outbox(loop, bridge.waiters, sender, measures)
         else:
-            outbox = CrossLoopOutbox(other, bridge.waiters, native, in_session, measures, default)
+            outbox = CrossLoopOutbox(other, bridge.waiters, sender, measures, default)
         outboxes[loop] = outbox
     return outbox
 
@@ -358,7 +325,7 @@ def _parts(items: Iterable[Item]) -> list[Part]:
     return parts
 
 
-def _fail(waiter: Batch | Sequence[asyncio.Future[bytes]], error: BaseException) -> None:
+def _fail(waiter: Batch | Sequence[asyncio.Future[Any]], error: BaseException) -> None:
     for future in (waiter.future,) if isinstance(waiter, Batch) else waiter:
         if not future.done():
             future.set_exception(error)

@@ -12,7 +12,7 @@ from .._errors import Closed, ConnectionFailed, Forked, InvalidArgument, RaftTim
 from .._ffi.client import ClientRequest, NativeClient
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
-from .._model.reentrancy import refuse_inside_store
+from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Status
 from .._model.url import ClusterUrl
 from .connection import Connection
@@ -125,15 +125,35 @@ class ClientCaller(RemoteCaller):
         return native.repeat(command, schedule.delay, schedule.interval, schedule.duration)
 
     def ask(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
-        if self.is_stale and known is None:
-            return self._stale_answer(query, timeout)
+        if known is None:
+            return self._ask_once(query, timeout, self.is_stale)
         return self.request("query()", NativeClient.query, timeout, query, known)
 
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
-        return (await self._stale_answer(query, timeout)).data
+        return (await self._ask_once(query, timeout, True)).data
 
-    def _stale_answer(self, query: bytes, timeout: Timeout) -> Awaitable[Answer]:
-        return self.request("query()", NativeClient.query_stale, timeout, query)
+    async def _ask_once(self, query: bytes, timeout: Timeout, is_stale: bool) -> Answer:
+        """Sends a query together with the others of this iteration of the event loop."""
+        timeout_ms = milliseconds(timeout)
+        if inside_store():
+            refuse_inside_store("query()")
+
+        outbox, connection = None, self._connection
+        if connection is not None and not self._close_was_called:
+            outbox = (connection.stale_query_outboxes if is_stale else connection.query_outboxes).here()
+        if outbox is None:
+            outbox = (await self._checked_connection()).query_outbox(self._timeout, is_stale=is_stale)
+        future = outbox.put(query, timeout_ms)
+
+        try:
+            return await future
+        except asyncio.CancelledError:
+            outbox.give_up(future)
+            raise
+        finally:
+            del future  # it holds the error, whose traceback holds this frame
+            if self.marks_calls:
+                LATEST.ended()
 
     def known_addrs(self) -> tuple[str, ...]:
         if self._connection is not None and self._connection.native is not None:

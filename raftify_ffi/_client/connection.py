@@ -11,11 +11,12 @@ from typing import Final
 
 from .._bridge.proposals import Outbox, Outboxes, outbox_of
 from .._bridge.registry import bridge_of_running_loop
+from .._bridge.senders import CommandSender, QuerySender
 from .._errors import RaftError
 from .._ffi.client import NativeClient
 from .._ffi.config import NativeConfig
 from .._ffi.constants import EVENT_CLOSED, EVENT_LOG
-from .._ffi.event_queue import Record
+from .._ffi.event_queue import Answer, Record
 from .._ffi.logs import hand_over
 from .._util.latch import Latch
 from .._util.threads import EXIT_TIMEOUT_S, Thread, current_thread, in_thread, start_daemon_or_run, tell
@@ -33,6 +34,8 @@ class Connection:
         self.outboxes = Outboxes()
         #: The outboxes for commands in a session, which are applied at most once.
         self.session_outboxes = Outboxes()
+        self.query_outboxes = Outboxes[Answer]()
+        self.stale_query_outboxes = Outboxes[Answer]()
 
         self.closed = False
         self.ended: Latch[None] = Latch()
@@ -54,7 +57,13 @@ class Connection:
         """Returns the calling event loop's outbox. `default` is the default deadline in seconds."""
         assert self.native is not None
         outboxes = self.session_outboxes if in_session else self.outboxes
-        return outbox_of(outboxes, self.bridge, self.native, in_session, None, default)
+        return outbox_of(outboxes, self.bridge, CommandSender(self.native, in_session=in_session), None, default)
+
+    def query_outbox(self, default: float, *, is_stale: bool) -> Outbox[Answer]:
+        """Like `outbox`, for queries."""
+        assert self.native is not None
+        outboxes = self.stale_query_outboxes if is_stale else self.query_outboxes
+        return outbox_of(outboxes, self.bridge, QuerySender(self.native, is_stale=is_stale), None, default)
 
     def free(self) -> None:
         """Starts freeing the client. Pending calls raise `Closed`, and `ended` is set when everything is done. This is
@@ -127,5 +136,7 @@ class Connection:
     def forked(self) -> None:
         self.outboxes = Outboxes()
         self.session_outboxes = Outboxes()
+        self.query_outboxes = Outboxes()
+        self.stale_query_outboxes = Outboxes()
         if self.native is not None:
             self.native.abandon_in_child()

@@ -26,6 +26,7 @@ _propose_row: Final = keeping_gil(lib.raftify_client_propose_row)
 _propose_each_row: Final = keeping_gil(lib.raftify_client_propose_each_row)
 _propose_in_session_row: Final = keeping_gil(lib.raftify_client_propose_in_session_row)
 _query: Final = keeping_gil(lib.raftify_client_query)
+_query_row: Final = keeping_gil(lib.raftify_client_query_row)
 _query_stale: Final = keeping_gil(lib.raftify_client_query_stale)
 
 
@@ -95,9 +96,16 @@ class NativeClient(Pointer):
 
     def query(self, token: int, timeout_ms: int, query: bytes, known: Answer | None) -> None:
         """Completes with an `Answer`. With `known`, it waits for a different one."""
-        index = 0 if known is None else known.index
-        digest = ffi.NULL if known is None else ffi.new("uint64_t *", known.digest)
-        self._call_keeping_gil(_query, token, query, len(query), index, int(ffi.cast(ADDRESS, digest)), timeout_ms)
+        if known is None:
+            self._call_keeping_gil(_query, token, query, len(query), 0, 0, timeout_ms)
+            return
+        digest = ffi.new("uint64_t *", known.digest)
+        seen = int(ffi.cast(ADDRESS, digest))
+        self._call_keeping_gil(_query, token, query, len(query), known.index, seen, timeout_ms)
+
+    def query_row(self, first_token: int, timeout_ms: int, data: bytes, sizes: array[int], is_stale: bool) -> None:
+        """Submits concatenated queries, like `propose_row`. Each completes with an `Answer`."""
+        self._call_keeping_gil(_query_row, first_token, data, len(data), *sizes.buffer_info(), is_stale, timeout_ms)
 
     def transfer_leader(self, token: int, timeout_ms: int, node_id: int | None) -> None:
         self._call(lib.raftify_client_transfer_leader, token, node_id or 0, timeout_ms)

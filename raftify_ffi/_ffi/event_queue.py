@@ -12,7 +12,7 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -37,12 +37,12 @@ class Record(Struct, gc=False):
     version: int
 
 
-class Answer(NamedTuple):
+class Answer(Struct, frozen=True, gc=False):
     """The answer to a query."""
 
     data: bytes
     #: Any state that has applied the log up to this index is at least as new as the one that answered.
-    index: int  # type: ignore[assignment]  # tuple.index is not needed here
+    index: int
     digest: int
 
 
@@ -80,7 +80,7 @@ class Queue:
 
         As a fast path, results that precede all other records resolve their futures in `pending` directly.
         """
-        unpack, cast, append, proposer = ffi.unpack, ffi.cast, records.append, pending.pop
+        unpack, cast, append, waiter = ffi.unpack, ffi.cast, records.append, pending.pop
         count = self._drain(_MAX_BATCH_EVENTS)
         copied, payload, is_large = 0, b"", False
         for token, index, term, data, size, source, kind, status, number, version in _EVENT_STRUCT.iter_unpack(
@@ -92,9 +92,9 @@ class Queue:
                 copied, payload = data, unpack(cast(_CHAR_POINTER, data), size)
                 if size > _LARGE_PAYLOAD_BYTES:
                     is_large = True
-            if kind == EVENT_COMPLETION and status == 0 and not (number or records):
+            if kind == EVENT_COMPLETION and status == 0 and not records:
                 try:
-                    proposer(token).set_result(payload)
+                    waiter(token).set_result(Answer(payload, index, term) if number else payload)
                     continue
                 except KeyError:
                     pass  # it belongs to another event loop, or to a `propose_many`

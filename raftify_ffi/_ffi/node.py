@@ -29,6 +29,7 @@ _propose_in_session_row: Final = keeping_gil(lib.raftify_propose_in_session_row)
 _read: Final = keeping_gil(lib.raftify_read)
 _query: Final = keeping_gil(lib.raftify_query)
 _answer: Final = keeping_gil(lib.raftify_answer)
+_answer_packed: Final = keeping_gil(lib.raftify_answer_packed)
 _apply_doubtful: Final = keeping_gil(lib.raftify_apply_doubtful)
 _skip_query: Final = keeping_gil(lib.raftify_skip_query)
 _prepare_done: Final = keeping_gil(lib.raftify_prepare_done)
@@ -201,6 +202,10 @@ class NativeNode(Pointer):
     def answer(self, request: int, data: bytes, *, failed: bool) -> None:
         """Replies to a query with its result, or with the text of its failure."""
         self._call_keeping_gil(_answer, request, failed, data, len(data))
+
+    def answer_packed(self, answers: bytes) -> None:
+        """Replies to several queries. Each answer is packed like an outcome of `apply_done`, with its query's number."""
+        self._call_keeping_gil(_answer_packed, answers, len(answers))
 
     def skip_query(self, request: int = 0) -> None:
         """Reports that a query has waited too long to be run. 0 stands for one that the library never saw."""

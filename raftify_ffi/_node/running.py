@@ -17,6 +17,7 @@ from .._apply.replies import text_of
 from .._bridge.proposals import Outbox, Outboxes, outbox_of
 from .._bridge.reads import Readers
 from .._bridge.registry import bridge_of_running_loop
+from .._bridge.senders import CommandSender
 from .._errors import Closed, MachineFailed, NotLeader, RaftError, RaftTimeout, plain_copy
 from .._ffi.logs import NodeLog, loggers_of
 from .._ffi.node import NativeNode, NodeRequest
@@ -165,7 +166,8 @@ class RunningNode:
         if self.stop.rejects_proposals:
             raise self.explain(Closed(f"{self.name} is closed", committed=False))
         outboxes = self.session_outboxes if in_session else self.outboxes
-        return outbox_of(outboxes, self.bridge, self.native, in_session, self.measures, self.request_timeout)
+        sender = CommandSender(self.native, in_session=in_session)
+        return outbox_of(outboxes, self.bridge, sender, self.measures, self.request_timeout)
 
     def discard_outboxes(self) -> None:
         """Makes the next proposal of each event loop call `outbox` again."""

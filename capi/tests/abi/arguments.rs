@@ -79,6 +79,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_apply_done_packed(n, 1, null(), 0, e);
         raftify_apply_told_packed(n, 1, null(), 0, e);
         raftify_apply_told_timed(n, 1, null(), 0, 0, 0, e);
+        raftify_answer_packed(n, null(), 0, e);
         raftify_skip_query(n, 1, e);
         raftify_apply_result(n, 1, 1, d, 1, e);
         raftify_apply_doubtful(n, 1, 1, e);
@@ -99,6 +100,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_propose_in_session_row(c, 1, d, 1, &1, 1, -2, e);
         raftify_client_query(c, 1, d, 1, 0, null(), -2, e);
         raftify_client_query_stale(c, 1, d, 1, -2, e);
+        raftify_client_query_row(c, 1, d, 1, &1, 1, 0, -2, e);
         raftify_client_reserve_id(c, 1, a, 1, -2, e);
         raftify_client_change_members(c, 1, change, 1, -2, e);
         raftify_client_transfer_leader(c, 1, 2, -2, e);

@@ -65,6 +65,41 @@ fn a_program_answers_queries_and_those_that_watch_hear_of_each_change() {
 }
 
 #[test]
+fn the_queries_of_a_row_end_separately() {
+    let mut rig = Rig::new();
+    set(rig.config, "answers_queries", "true");
+    rig.start(null());
+    let queue = new_queue(RAFTIFY_WAKE_NONE);
+    let (addrs, len) = text(&rig.addr);
+    let (mut client, mut error) = (null_mut(), null_mut());
+    ok(unsafe { raftify_client_new(rig.runtime, queue, addrs, len, &mut client, &mut error) }, error);
+
+    // The first row has to wait for the connection.
+    for stale in [0, 0, 1] {
+        let (data, lens) = (c"abbccc".as_ptr().cast(), [1, 2, 3]);
+        let status = unsafe { raftify_client_query_row(client, 1, data, 6, lens.as_ptr(), 3, stale, -1, &mut error) };
+        ok(status, error);
+        let mut asked = [(); 3].map(|()| rig.asked(RAFTIFY_EVENT_QUERY));
+        asked.sort_by_key(|query| query.text());
+        assert_eq!(asked.each_ref().map(|query| query.text()), ["a", "bb", "ccc"]);
+
+        let pack = |token: u64, failed: u32| [&token.to_le_bytes()[..], &failed.to_le_bytes(), b"\x01\0\0\0x"].concat();
+        let answers = [pack(asked[2].token, 0), pack(asked[1].token, 1)].concat();
+        let truncated = unsafe { raftify_answer_packed(rig.node, answers.as_ptr(), answers.len() - 1, null_mut()) };
+        assert_eq!(truncated, RAFTIFY_ERR_INVALID_ARGUMENT);
+        for (token, answer, status) in [(3, &answers[..17], 0), (2, &answers[..], RAFTIFY_ERR_APPLY_FAILED)] {
+            ok(unsafe { raftify_answer_packed(rig.node, answer.as_ptr(), answer.len(), &mut error) }, error);
+            assert_eq!(completion(queue, token).0, status);
+        }
+        ok(unsafe { raftify_client_withdraw(client, 1, &mut error) }, error);
+        assert_eq!(completion(queue, 1).0, RAFTIFY_ERR_CLOSED);
+    }
+    ok(unsafe { raftify_client_free(client) }, null_mut());
+    ok(unsafe { raftify_queue_free(queue) }, null_mut());
+    rig.stop();
+}
+
+#[test]
 fn a_program_that_names_what_has_changed_is_asked_for_nothing_else() {
     let mut rig = Rig::new();
     set(rig.config, "answers_queries", "true");

@@ -2,6 +2,7 @@
 //! tracks them together, without a task for each. A request that is slow or fails gets its own task, which resumes
 //! the same attempt.
 
+use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +21,29 @@ use super::timing::{FAST_PATH_MIN_TIMEOUT, Timing};
 use crate::request::{Completion, Request, Token};
 use crate::transport::rpc::client::Sent;
 use crate::transport::rpc::connection_event::Answered;
+
+/// The routes for requests that arrive together. Each is looked up when it is first needed.
+#[derive(Default)]
+pub(super) struct Routes {
+    commands: OnceCell<Option<Arc<Route>>>,
+    queries: OnceCell<Option<Arc<Route>>>,
+}
+
+impl Routes {
+    /// Returns `None` if no connection is open, or if requests of this kind need a task.
+    fn of(&self, cluster: &Cluster, request: &Request) -> Option<&Arc<Route>> {
+        match request {
+            Request::Propose(_) | Request::ProposeInGroup(..) | Request::ProposeInSession(..) => {
+                self.commands.get_or_init(|| cluster.route()).as_ref()
+            }
+            // Queries do not take the shortcut to the leader, and a watch is expected to wait.
+            Request::Query(query) if query.seen.is_none() => {
+                self.queries.get_or_init(|| cluster.route_to(cluster.pick_unpaused())).as_ref()
+            }
+            _ => None,
+        }
+    }
+}
 
 /// A request whose first attempt is in flight.
 struct FastCall {
@@ -48,7 +72,7 @@ impl FastCall {
             group_start,
             place,
             status_source: StatusSource::Configured,
-            first: Some(FirstSending { route, slot, sent, answer, in_flight }),
+            first: Some(FirstSending { route, slot, sent, sent_at: accepted, answer, in_flight }),
         }
     }
 }
@@ -63,13 +87,8 @@ pub(super) struct FastPath {
 
 impl FastPath {
     /// Sends a request. Returns it if it needs a task.
-    pub(super) fn send(
-        &mut self,
-        context: &RequestContext,
-        route: Option<&Arc<Route>>,
-        new: Unfinished,
-    ) -> Option<Unfinished> {
-        let Some(route) = route else { return Some(new) };
+    pub(super) fn send(&mut self, context: &RequestContext, routes: &Routes, new: Unfinished) -> Option<Unfinished> {
+        let Some(route) = routes.of(&context.cluster, &new.request) else { return Some(new) };
         let in_time = new.timeout.is_none_or(|timeout| timeout >= FAST_PATH_MIN_TIMEOUT);
         if !in_time || self.calls.contains_key(&new.token) {
             return Some(new);
@@ -85,8 +104,7 @@ impl FastPath {
                 )),
                 None => return Some(new),
             },
-            Request::Propose(_) | Request::ProposeInGroup(..) => None,
-            _ => return Some(new),
+            _ => None,
         };
         if !new.group_start.try_send() {
             return Some(new);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::backup::{Transfer, run_transfer};
 use super::deadlines::timeout_of;
-use super::fast_path::FastPath;
+use super::fast_path::{FastPath, Routes};
 use super::group_start::GroupStart;
 use super::repeat::Repeater;
 use super::request::{RequestContext, StatusSource, Unfinished, command_in_session, see_through};
@@ -20,7 +20,7 @@ use super::search::note_pause;
 use super::shortcut::Guide;
 use crate::error::{Error, ErrorCode, Result};
 use crate::node::LogRecord;
-use crate::request::{Completion, Group, NO_GROUP, Reply, Request, Timeout, Token, group_id};
+use crate::request::{Completion, Group, NO_GROUP, Query, Reply, Request, Timeout, Token, group_id};
 use crate::transport::rpc::connection_event::{Answered, ConnectionEvent};
 
 /// The maximum number of inputs to handle before checking for replies again.
@@ -55,6 +55,10 @@ pub(super) enum Input {
     Proposals {
         proposals: Vec<(Token, Bytes)>,
         kind: ProposalKind,
+        timeout: Timeout,
+    },
+    Queries {
+        queries: Vec<(Token, Query)>,
         timeout: Timeout,
     },
     MemberStatus(Token, Timeout),
@@ -173,6 +177,11 @@ impl MainTask {
                         self.refuse(token, &Request::Propose(data));
                     }
                 }
+                Input::Queries { queries, .. } => {
+                    for (token, query) in queries {
+                        self.refuse(token, &Request::Query(query));
+                    }
+                }
                 Input::MemberStatus(token, _) => self.refuse(token, &Request::Status),
                 Input::Transfer(token, ..) => self.refuse(token, &Request::Snapshot),
                 Input::Withdraw(_) | Input::Repeat(_) => {}
@@ -199,7 +208,7 @@ impl MainTask {
 
     /// Handles the callers' inputs in order.
     fn take(&mut self, inputs: &mut Vec<Input>) {
-        let (accepted, route) = (Instant::now(), self.context.cluster.route());
+        let (accepted, routes) = (Instant::now(), Routes::default());
         let ask = |client: &mut Self, token, request: Request, timeout, group_start| {
             let request = match request {
                 Request::Propose(data) if client.context.always_in_session => command_in_session(NO_GROUP, data),
@@ -211,7 +220,7 @@ impl MainTask {
                 Unfinished { token, request, timeout, accepted, group_start, place: None, status_source, first: None };
             let new = match client.under_way.contains_key(&token) {
                 true => Some(new),
-                false => client.fast_path.send(&client.context, route.as_ref(), new),
+                false => client.fast_path.send(&client.context, &routes, new),
             };
             new.into_iter().for_each(|new| client.begin_task(new));
         };
@@ -226,6 +235,11 @@ impl MainTask {
                     let group_start = GroupStart::new(group);
                     for (token, data) in proposals {
                         ask(self, token, request(group, data), timeout, group_start.clone());
+                    }
+                }
+                Input::Queries { queries, timeout } => {
+                    for (token, query) in queries {
+                        ask(self, token, Request::Query(query), timeout, GroupStart::default());
                     }
                 }
                 Input::MemberStatus(token, timeout) => self.begin_task(Unfinished {

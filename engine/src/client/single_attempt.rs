@@ -33,6 +33,7 @@ pub(super) struct FirstSending {
     /// The command's sequence number in its session.
     pub(super) slot: Option<CommandSlot>,
     pub(super) sent: Sent,
+    pub(super) sent_at: Instant,
     pub(super) answer: FirstAnswer,
     pub(super) in_flight: InFlight,
 }
@@ -76,7 +77,7 @@ pub(super) async fn next_attempt(
     let sent = lock(&progress.sent).clone();
     let asked = connection.ask(&addr, &request, deadline.map(for_the_node), &sent);
     place.sent(number);
-    let result = outcome(cluster, &request, (&addr, number), patience, progress, asked).await;
+    let result = outcome(cluster, &request, (&addr, number), Instant::now(), patience, progress, asked).await;
     (addr, result)
 }
 
@@ -120,7 +121,7 @@ pub(super) async fn attempt(
     let (number, connection) = connect_to(cluster, request, addr, progress).await?;
     let sent = lock(&progress.sent).clone();
     let asked = connection.ask(addr, request, deadline.map(for_the_node), &sent);
-    outcome(cluster, request, (addr, number), patience, progress, asked).await
+    outcome(cluster, request, (addr, number), Instant::now(), patience, progress, asked).await
 }
 
 /// Like [`reach`], and records what the request is waiting for.
@@ -173,7 +174,7 @@ pub(super) async fn go_on(
     patience: Option<Duration>,
     progress: &Progress,
 ) -> (Result<Reply>, InFlight) {
-    let FirstSending { route, sent, answer, in_flight, .. } = first;
+    let FirstSending { route, sent, sent_at, answer, in_flight, .. } = first;
     route.addr.clone_into(&mut lock(&progress.asked));
     *lock(&progress.sent) = sent;
     let asked = async {
@@ -182,26 +183,28 @@ pub(super) async fn go_on(
             FirstAnswer::Awaited(asked) => asked.outcome(&route.addr, request).await,
         }
     };
-    let result = outcome(cluster, request, (&route.addr, route.number), patience, progress, asked).await;
+    // Repeating a query is harmless, so its time on the fast path counts towards leaving its node.
+    let begun = if changes_nothing(request) { sent_at } else { Instant::now() };
+    let result = outcome(cluster, request, (&route.addr, route.number), begun, patience, progress, asked).await;
     (result, in_flight)
 }
 
-/// Waits for the reply to one attempt. `addr` and `number` identify the connection.
+/// Waits for the reply to one attempt. `addr` and `number` identify the connection, and the wait has `begun` then.
 async fn outcome(
     cluster: &Arc<Cluster>,
     request: &Request,
     (addr, number): (&str, u64),
+    begun: Instant,
     patience: Option<Duration>,
     progress: &Progress,
     asked: impl Future<Output = Result<Reply>>,
 ) -> Result<Reply> {
-    let begun = Instant::now();
     let sent = &lock(&progress.sent).clone();
     let has_moved = lock(&progress.last).as_ref().is_some_and(|error| error.code == ErrorCode::Timeout);
     let again = patience.is_some() || changes_nothing(request);
     let over = async {
         let moved = async {
-            failed_over(cluster, addr, request, has_moved).await;
+            failed_over(cluster, addr, request, begun, has_moved).await;
             if !again {
                 // Only later requests go to the other node. This one may have been executed, so it keeps waiting,
                 // unless the node turns out to be silent.
@@ -219,7 +222,7 @@ async fn outcome(
     let result = tokio::select! {
         biased;
         result = asked => result,
-        Some(reply) = hedged(cluster, addr, request) => return Ok(reply),
+        Some(reply) = hedged(cluster, addr, request, begun) => return Ok(reply),
         () = over => Err(unanswered(addr, begun.elapsed(), sent, request)),
         () = cluster.bypassed(addr, request), if again => Err(unanswered(addr, begun.elapsed(), sent, request)),
         error = gone_silent(cluster, addr), if !again => Err(match sent.get() {

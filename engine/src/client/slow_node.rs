@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Cluster, needs_machine};
 use super::diagnosis::{Condition, Diagnosis, Observation, Report};
@@ -24,11 +24,11 @@ fn is_watch(request: &Request) -> bool {
 
 /// Waits until the node at `addr` turns out to be faulty, and requests go to another member.
 /// `has_moved` says that this request has already left a node that did not reply.
-pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request, has_moved: bool) {
+pub(super) async fn failed_over(cluster: &Cluster, addr: &str, request: &Request, begun: Instant, has_moved: bool) {
     if !needs_machine(request) {
         return passed_over(cluster, addr, request, Reason::NoReply).await;
     }
-    sleep(cluster.timing().first_check_delay()).await;
+    sleep_until(begun + cluster.timing().first_check_delay()).await;
     while cluster.others(addr, request).is_empty() {
         sleep(SEARCH_INTERVAL_MAX).await;
     }

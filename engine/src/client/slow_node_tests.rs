@@ -83,6 +83,54 @@ fn another_member_answers_the_query_of_a_hung_application() {
 }
 
 #[test]
+fn each_query_of_a_batch_has_its_own_outcome() {
+    in_runtime(async {
+        let node = healthy(Some(false), |request| match request {
+            Request::Query(query) if query.data == "slow" => None,
+            Request::Query(query) if query.data == "bad" => Some(Err(Error::not_done(ErrorCode::ApplyFailed, "no"))),
+            _ => answered(request),
+        })
+        .await;
+        let mut asker = Asker::of(&[&node.addr], options());
+        asker.ask(query(), LONG).await.unwrap();
+
+        let texts = ["slow".into(), "x".repeat(100 << 10), "bad".into(), "small".into()];
+        let queries = (1..).zip(texts.map(|text: String| Query { data: text.into(), ..Query::default() }));
+        asker.client.query_each(queries.collect(), LONG).unwrap();
+        let mut ended = Vec::new();
+        for _ in 0..3 {
+            let completion = asker.done.recv().await.unwrap();
+            ended.push((completion.token, completion.result.err().map(|error| error.code)));
+        }
+        ended.sort_unstable_by_key(|(token, _)| *token);
+        assert_eq!(ended, [(2, None), (3, Some(ErrorCode::ApplyFailed)), (4, None)]);
+
+        asker.client.withdraw(1);
+        assert_eq!(asker.done.recv().await.unwrap().result.unwrap_err().code, ErrorCode::Closed);
+    });
+}
+
+#[test]
+fn queries_stay_on_their_follower_while_commands_take_the_shortcut() {
+    in_runtime(async {
+        let (follower, leader) = (healthy(None, answered).await, healthy(None, answered).await);
+        let addrs = vec![follower.addr.clone(), leader.addr.clone()];
+        follower.transport.set_members(MembersWire {
+            addrs,
+            term: 2,
+            leader: leader.addr.clone(),
+            ..Default::default()
+        });
+        let mut asker = Asker::of(&[&follower.addr], options());
+        while asked(&leader, &propose()) == 0 {
+            asker.ask(propose(), LONG).await.unwrap();
+        }
+        asker.ask(query(), LONG).await.unwrap();
+        assert_eq!((queries_to(&follower), queries_to(&leader)), (1, 0));
+    });
+}
+
+#[test]
 fn an_expired_command_does_not_move_the_client_from_a_working_leader() {
     in_runtime(async {
         let leader = healthy(Some(false), |request| match request {

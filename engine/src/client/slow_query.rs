@@ -5,7 +5,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::cluster::Cluster;
 use super::diagnosis::Finding;
@@ -18,15 +18,16 @@ use crate::transport::rpc::client::Sent;
 /// Sends one copy of a query to another member, once the follower at `addr` has stopped serving this
 /// client. A slow query looks the same as a hung application, so the first attempt continues.
 /// Returns `None` if the copy fails, and for watches and other requests.
-pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request) -> Option<Reply> {
+pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request, mut since: Instant) -> Option<Reply> {
     if !matches!(request, Request::Query(query) if query.seen.is_none()) {
         return None;
     }
     let other = loop {
-        copy_due(cluster, addr).await;
+        copy_due(cluster, addr, since).await;
         if let Some(other) = alternative_to_follower(cluster, addr).await {
             break other;
         }
+        since = Instant::now();
     };
 
     let (_, connection) = cluster.channel(&other).await.ok()?;
@@ -41,10 +42,9 @@ pub(super) async fn hedged(cluster: &Cluster, addr: &str, request: &Request) -> 
     Some(reply)
 }
 
-async fn copy_due(cluster: &Cluster, addr: &str) {
-    let since = Instant::now();
+async fn copy_due(cluster: &Cluster, addr: &str, since: Instant) {
     let delay = cluster.timing().search_interval();
-    sleep(delay).await;
+    sleep_until(since + delay).await;
     loop {
         let moved = cluster.moved.notified();
         if cluster.health(addr, |health| claim_copy(health, since, delay, Instant::now())) {

@@ -629,8 +629,8 @@ impl Driver {
         for request in actions.machine {
             self.ask_machine(request);
         }
-        for query in actions.queries {
-            self.sink.query(query);
+        if !actions.queries.is_empty() {
+            self.sink.queries(actions.queries);
         }
         for id in actions.cancelled_queries {
             self.sink.cancel_query(id);

@@ -30,6 +30,13 @@ pub(crate) struct LostFiles {
     pub snapshot: Option<(u64, Error)>,
 }
 
+pub(crate) enum QueryAnswer {
+    /// A failure, or a result with its charge against the reply budget.
+    Kept(Outcome, Option<Charge>),
+    /// A result for which there was no room.
+    Dropped { bytes: usize },
+}
+
 /// An input to the driver from its own process.
 pub(crate) enum Input {
     Request {
@@ -75,8 +82,8 @@ pub(crate) enum Input {
     ChargedAnswer(MachineAnswer, Option<Charge>),
     /// The answer to a batch of commands.
     TimedAnswer(MachineAnswer, BatchTime),
-    /// The state machine's answer to the query with this number.
-    QueryAnswered(u64, Outcome, Option<Charge>),
+    /// The state machine's answers to queries, by their numbers.
+    QueriesAnswered(Vec<(u64, QueryAnswer)>),
     /// A client has read a reply, so the reply budget may have room for a waiting query.
     RepliesRead,
     /// The state machine has written its entire state, or failed to (with the reason).
@@ -200,7 +207,7 @@ impl Inbox {
                 | Input::Answer(_)
                 | Input::ChargedAnswer(..)
                 | Input::TimedAnswer(..)
-                | Input::QueryAnswered(..)
+                | Input::QueriesAnswered(_)
                 | Input::SnapshotWhole { .. }
                 | Input::SnapshotDone { .. }
         );

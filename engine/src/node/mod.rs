@@ -49,7 +49,7 @@ use crate::sys::runtime::Runtime;
 use crate::tasks::TaskOutcome;
 pub use call_marker::{CALL_MARKER_BYTES, CallMarker};
 pub use durations::{Durations, HistogramCounts};
-use inbox::{Bounds, Inbox, Input};
+use inbox::{Bounds, Inbox, Input, QueryAnswer};
 use open::Opened;
 pub use options::{LogRecord, NodeOptions, Sink};
 use shared::NodeShared;
@@ -227,22 +227,29 @@ impl Node {
 
     /// Delivers the state machine's reply to query `id`. Does nothing if the caller is gone or has timed out.
     pub fn answer_query(&self, id: u64, outcome: Outcome) -> Result<()> {
-        match outcome {
-            Ok(result) => self.query_result(id, result),
-            failure => self.check_process().and_then(|()| self.0.inbox.send(Input::QueryAnswered(id, failure, None))),
-        }
+        self.answer_queries([(id, outcome)])
     }
 
-    /// Delivers the result of query `id`. If the reply budget has no room for it, it is not copied, and the query
-    /// is repeated later.
-    pub fn query_result(&self, id: u64, result: impl AsRef<[u8]> + Into<Vec<u8>>) -> Result<()> {
+    /// Delivers the replies to several queries, by their numbers. If the reply budget has no room for a result, it is
+    /// not copied, and its query is repeated later.
+    pub fn answer_queries<R>(&self, replies: impl IntoIterator<Item = (u64, Result<R, String>)>) -> Result<()>
+    where
+        R: AsRef<[u8]> + Into<Vec<u8>>,
+    {
         self.check_process()?;
-        let bytes = result.as_ref().len();
-        let admitted = (bytes <= MAX_ANSWER).then(|| self.0.shared.budget.admit(result, ResultKind::Query));
-        self.0.inbox.send(match admitted.flatten() {
-            Some((result, charge)) => Input::QueryAnswered(id, Ok(result), charge),
-            None => Input::Answer(MachineAnswer::QueryResultDropped { id, bytes }),
-        })
+        let admit = |result: R| {
+            let bytes = result.as_ref().len();
+            let admitted = (bytes <= MAX_ANSWER).then(|| self.0.shared.budget.admit(result, ResultKind::Query));
+            match admitted.flatten() {
+                Some((result, charge)) => QueryAnswer::Kept(Ok(result), charge),
+                None => QueryAnswer::Dropped { bytes },
+            }
+        };
+        let answers = replies.into_iter().map(|(id, reply)| match reply {
+            Ok(result) => (id, admit(result)),
+            Err(text) => (id, QueryAnswer::Kept(Err(text), None)),
+        });
+        self.0.inbox.send(Input::QueriesAnswered(answers.collect()))
     }
 
     /// Delivers the result of the command at `index`, ahead of the answer to its batch `id`. If the reply budget has no

@@ -28,9 +28,9 @@ pub trait Sink: Send + Sync + 'static {
     fn completions(&self, batch: Vec<Completion>);
     /// Receives the next request to the state machine, in log order.
     fn machine(&self, request: MachineRequest);
-    /// Receives a query for the state machine. The query must see every command that the state machine reported as
+    /// Receives the queries of one turn of the driver. They must see every command that the state machine reported as
     /// applied before this call. Called only if `answers_queries` is set.
-    fn query(&self, _query: MachineQuery) {}
+    fn queries(&self, _batch: Vec<MachineQuery>) {}
     /// Reports that no caller waits for the query with this id, so the state machine can skip or interrupt it.
     fn cancel_query(&self, _id: u64) {}
     /// Whether the application has drained this sink's queue, although it may leave some queries unanswered.

@@ -1,6 +1,7 @@
 """Sends a client's queue operations. Concurrent ones for the same queue are batched (`_calls/batcher.py`)."""
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
@@ -74,7 +75,7 @@ class QueueCalls:
         if not request.is_simple:
             states = part.watch(Queues.listener, slot_of(worker, 0))
             if self._waiting is not None:  # this saves the watch's first read, which costs a round of heartbeats
-                states._known = self._waiting._replace(index=applied)
+                states._known = copy.replace(self._waiting, index=applied)
             while (listener := await anext(states)).is_waiting:
                 self._waiting = states._known
             return listener.delivery

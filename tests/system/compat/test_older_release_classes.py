@@ -1,5 +1,6 @@
 """A class with a marked `on_alarm` and a part runs unchanged beside the previous release."""
 
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -8,9 +9,11 @@ import pytest
 from raftify_ffi import MembershipError
 from support.compat.older_releases import older_environment
 from support.harness import ProcessCluster, Program, script
+from support.locations import PROGRAMS
 from support.polling import TIMEOUT, eventually
 from support.programs.bell_node import Rope, Size, bell_class
 from support.running.child_environment import environment
+from support.running.processes import run_command
 
 pytestmark = [pytest.mark.deep, pytest.mark.hangs_after(600)]
 Bell = bell_class(2)
@@ -65,3 +68,12 @@ def test_a_mixed_cluster_activates_the_marked_version(tmp_path: Path) -> None:
 def test_a_new_client_queries_a_part_on_an_older_node(tmp_path: Path) -> None:
     with ProcessCluster(tmp_path, program(is_upgraded=False), nodes=1) as cluster, cluster.connect() as client:
         assert client.at("rope").call(Rope.size) == Size(7)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True], ids=["a new client", "an older client"])
+def test_concurrent_queries_work_on_nodes_of_the_other_release(tmp_path: Path, is_upgraded: bool) -> None:
+    variables = older_environment() if is_upgraded else environment()
+    with ProcessCluster(tmp_path, program(is_upgraded)) as cluster:
+        for addr in cluster.addrs.values():
+            client = run_command([sys.executable, str(PROGRAMS / "batch_client.py"), addr], tmp_path, variables)
+            assert client.returncode == 0, client.stderr

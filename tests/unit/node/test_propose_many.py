@@ -9,7 +9,7 @@ import pytest
 
 from raftify_ffi import ApplyError, Closed, InvalidArgument, ProposalTooLarge, RaftServiceClient, RaftTimeout
 from raftify_ffi._bridge.completions import TOKENS, Batch, Waiters
-from raftify_ffi._bridge.proposals import Outbox
+from raftify_ffi._bridge.senders import CommandSender
 from support.harness import one_node
 from support.plugins.deadlines import growing_timeouts
 from support.polling import TIMEOUT, until
@@ -90,7 +90,7 @@ async def test_calls_that_cannot_be_handed_down_end_and_leave_nothing_behind(
             # end of the turn.
             await asyncio.gather(*calls(count))
             with monkeypatch.context() as patch:
-                patch.setattr(Outbox, "_submit", too_little_memory)
+                patch.setattr(CommandSender, "send_all", too_little_memory)
                 outcomes = await asyncio.gather(*calls(count), return_exceptions=True)
             assert [type(outcome) for outcome in outcomes] == [MemoryError] * count
             assert not waiters
@@ -98,14 +98,16 @@ async def test_calls_that_cannot_be_handed_down_end_and_leave_nothing_behind(
 
 
 async def test_ctrl_c_during_a_flush_leaves_no_call_unanswered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    submit = Outbox._submit
+    submit = CommandSender.send_all
 
-    def interrupt(outbox: Outbox, tokens: range, commands: list[bytes], timeout_ms: int, *, can_split: bool) -> bool:
+    def interrupt(
+        sender: CommandSender, token: int, timeout_ms: int, commands: list[bytes], *, can_split: bool
+    ) -> bool:
         if commands == [b"2"]:
             raise KeyboardInterrupt
-        return submit(outbox, tokens, commands, timeout_ms, can_split=can_split)
+        return submit(sender, token, timeout_ms, commands, can_split=can_split)
 
-    monkeypatch.setattr(Outbox, "_submit", interrupt)
+    monkeypatch.setattr(CommandSender, "send_all", interrupt)
     async with one_node(tmp_path, Listing()) as raft:
         outbox, _ = await raft._caller.open_outbox(in_session=False, timeout=None)
         futures: list[asyncio.Future[Any]] = [outbox.put_all([data], 60_000).future for data in (b"1", b"2", b"3")]

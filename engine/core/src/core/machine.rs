@@ -106,7 +106,7 @@ impl Core {
                         self.snapshots.record_result(index, name, || Some(batch.outcome(index)));
                     }
                     self.open_doubts(&batch);
-                    self.requests.batch_applied(batch, is_told);
+                    self.requests.batch_applied(&self.local, batch, is_told);
                     self.reads.complete_applied_reads(&self.pipeline, &mut self.requests, &mut self.queries);
                 })
             }

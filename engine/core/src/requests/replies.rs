@@ -44,8 +44,8 @@ impl Requests {
     }
 
     /// Completes the requests of a batch. `told` means that the state machine's side has answered the callers itself.
-    pub(crate) fn batch_applied(&mut self, batch: AppliedBatch, told: bool) {
-        self.watches.applied(batch.changed.as_deref().map_or(Changed::All, Changed::Answers));
+    pub(crate) fn batch_applied(&mut self, local: &Local, batch: AppliedBatch, told: bool) {
+        self.watches.batch_applied(batch.changed.as_deref().map_or(Changed::All, Changed::Answers), local.now);
         for &(index, term, _) in &batch.named {
             for request in self.duplicates.remove(&index).unwrap_or_default() {
                 self.complete(request, applied_reply(index, term, batch.outcome(index).clone()));

@@ -4,7 +4,8 @@
 //! After entries are applied, each distinct query is run once on behalf of all its watchers. If the
 //! application reports which results may have changed, only those queries are rerun
 //! ([`MachineAnswer::Applied`](crate::types::machine::MachineAnswer)). A thousand callers watching a thousand
-//! different things then cost one query per change.
+//! different things then cost one query per change. A query may also read something that the application does not
+//! track, so all are rerun once within 30 seconds of such a batch.
 //!
 //! The first change after an idle period is delivered immediately, because a caller may be waiting for a
 //! lock. Two rate limits bound the load on a busy cluster:
@@ -65,6 +66,8 @@ const KEPT_BYTES: usize = 4096;
 const FORGOTTEN: usize = 64;
 /// How long the application may take over a query before it is suspected of not responding.
 const PROMPT: Micros = 2_000_000;
+/// How long the application's list of changed results is trusted. It leaves 5 of the 30 seconds for the reruns.
+const REFRESH_DELAY: Micros = 25_000_000;
 /// The change count that marks a result which the application has invalidated.
 const OLD: u64 = u64::MAX;
 
@@ -167,6 +170,8 @@ pub(crate) struct Watches {
     answered_at: Micros,
     /// When the next scan is due. It may be delayed further (`rests_until`).
     due: Option<Micros>,
+    /// When all results are invalidated, because a batch has invalidated only some.
+    refresh_at: Option<Micros>,
     /// When this node last followed the log.
     current_at: Micros,
 }
@@ -291,12 +296,21 @@ impl Watches {
         looked_at.saturating_add(took.saturating_mul(SHARE).max(least).min(PACE))
     }
 
+    /// Notes that the state machine has applied a batch of commands.
+    pub fn batch_applied(&mut self, changed: Changed, now: Micros) {
+        if !self.queries.is_empty() {
+            self.refresh_at.get_or_insert(now.saturating_add(REFRESH_DELAY));
+        }
+        self.applied(changed);
+    }
+
     /// Notes that the state machine has applied more of the log.
     pub fn applied(&mut self, changed: Changed) {
         match changed {
             Changed::All => {
                 self.changes = self.changes.saturating_add(1);
                 self.all = !self.queries.is_empty();
+                self.refresh_at = None;
             }
             Changed::Answers(ids) => {
                 for query in ids.iter().filter_map(|id| self.by_id.get(id)) {
@@ -350,6 +364,9 @@ impl Watches {
 
     /// Scans the queries whose results may have changed, if that is due, and queues those that must run.
     pub(super) fn poll(&mut self, applied: u64, now: Micros, queue: &mut QueryQueue) {
+        if self.refresh_at.is_some_and(|at| at <= now) {
+            self.applied(Changed::All);
+        }
         if self.next_poll().is_none_or(|due| due > now) {
             return;
         }

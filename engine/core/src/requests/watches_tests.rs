@@ -153,6 +153,29 @@ fn a_change_that_names_an_answer_costs_one_query_however_many_are_watched() {
     }
 }
 
+#[test]
+fn every_watch_is_rerun_once_within_30_seconds_of_a_write() {
+    let mut core = asked_leader();
+    core.submit(1, watch("0", 0), None);
+    assert_eq!((pass(&mut core, 0, "0"), pass(&mut core, 60_000, "?")), (1, 0), "nothing was written");
+
+    // Further writes do not postpone it.
+    let mut runs = Vec::new();
+    for second in 1..=55 {
+        apply_with(&mut core, &naming(&[]));
+        runs.extend((pass(&mut core, 1000, "0") > 0).then_some(second));
+    }
+    assert_eq!(runs, [25, 50]);
+
+    assert_eq!((pass(&mut core, 25_000, "1"), told(&mut core)), (1, vec![(1, "1".to_owned())]));
+    core.submit(2, watch("1", 0), None);
+    assert_eq!(pass(&mut core, 60_000, "?"), 0, "the writes have ended");
+
+    apply_with(&mut core, &naming(&[]));
+    apply_one(&mut core);
+    assert_eq!((pass(&mut core, 100, "1"), pass(&mut core, 60_000, "?")), (1, 0), "the second write has rerun all");
+}
+
 /// A change of a key, and whether the program names the answers that it may have changed; what it reads for a query,
 /// and its answer; a caller that goes and comes back; time.
 #[derive(Clone, Debug)]

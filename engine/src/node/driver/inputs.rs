@@ -10,7 +10,7 @@ use crate::client;
 use crate::core::Micros;
 use crate::error::{Error, ErrorCode};
 use crate::machine::MachineAnswer;
-use crate::node::inbox::Input;
+use crate::node::inbox::{Input, QueryAnswer};
 use crate::request::{Request, Ticket, Timeout, Token};
 
 impl Driver {
@@ -69,7 +69,16 @@ impl Driver {
                 self.core.machine_answer(answer);
                 self.charges.extend(charge);
             }
-            Input::QueryAnswered(id, outcome, _charge) => self.core.query_answered(id, outcome),
+            Input::QueriesAnswered(answers) => {
+                for (id, answer) in answers {
+                    match answer {
+                        QueryAnswer::Kept(outcome, _charge) => self.core.query_answered(id, outcome),
+                        QueryAnswer::Dropped { bytes } => {
+                            self.core.machine_answer(MachineAnswer::QueryResultDropped { id, bytes });
+                        }
+                    }
+                }
+            }
             Input::RepliesRead => {}
             Input::SnapshotWhole { id, result } => {
                 self.complete_snapshot(id, result);
