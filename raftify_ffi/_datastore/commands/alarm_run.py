@@ -88,8 +88,10 @@ class Runner(Protocol):
 class AlarmRun:
     """Gives the verdict on one call."""
 
-    def __init__(self, run: Runner, binding: Binding, format: int) -> None:
+    def __init__(self, run: Runner, binding: Binding, format: int, skipped: set[str]) -> None:
+        """`skipped` collects the alarms whose attempts the batch has ended without running their handlers."""
         self._run = run
+        self._skipped = skipped
         self._binding = binding
         self._alarms = binding.contents.alarms
         self._attempts = binding.contents.attempts
@@ -151,6 +153,8 @@ class AlarmRun:
         ending: list[AlarmStep] = [EndAttempt(name)] if self._attempts.running.get(name) == turn else []
         own = self._own(turn)
         if own is None or own.seconds >= MAX_TURN_SECONDS or not self._is_due(name):
+            if ending:
+                self._skipped.add(name)
             return self._log("skip_alarm", ending)
 
         started_at = time.monotonic()
@@ -188,7 +192,7 @@ class AlarmRun:
     # ---- failures ----------------------------------------------------------------------------------------------------
 
     def _end(self, turn: Turn, durations: dict[str, float] | None) -> list[AlarmStep]:
-        names = [name for name, one in self._attempts.running.items() if one == turn]
+        names = [name for name, one in self._attempts.running.items() if one == turn and name not in self._skipped]
         return [self._interruption(name, turn.node, durations) for name in names]
 
     def _interruption(self, name: str, node: int, durations: dict[str, float] | None) -> AlarmStep:

@@ -79,6 +79,7 @@ class BatchRun:
         self._entry_bytes = 0
         #: The position of the running call in the batch.
         self._position = 0
+        self._skipped_alarms: set[str] = set()
         #: The encoded fields as the accepted commands have left them.
         self._fields = binding.encoded_fields()
 
@@ -132,7 +133,7 @@ class BatchRun:
         return verdict
 
     def _alarm_run(self) -> AlarmRun:
-        return AlarmRun(self, self._binding, self._batch.format)
+        return AlarmRun(self, self._binding, self._batch.format, self._skipped_alarms)
 
     def begin_call(self, where: str) -> None:
         self._batch.begin_call(self._position, where)

@@ -61,8 +61,8 @@ class Tracker(Datastore, Timed):
             print(f"waiting in {name}", flush=True)
             while not Path(name.partition(" for ")[2]).exists():
                 time.sleep(0.05)
-        if name.startswith("fail"):
-            Path(name.partition(" without ")[2]).stat()
+        if name.startswith("fail") and not Path(name.partition(" without ")[2]).exists():
+            raise Refused("the file is missing")
         self.reminders.setdefault(name, []).append(uuid4())
 
     @command

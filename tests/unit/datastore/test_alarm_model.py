@@ -18,7 +18,7 @@ from raftify_ffi._new_machine import new_machine
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastores import digest_of
 
-SEEDS = int(os.environ.get("ALARM_MODEL_SEEDS", "12"))
+SEEDS = int(os.environ.get("ALARM_MODEL_SEEDS", "20"))
 NAMES = "abcdef"
 NO_ROOM = DiskRoom(0, 1 << 20, "the disk is short")
 #: The leader's clock, what each handler does next, and the handlers that have run in the current batch.
@@ -243,6 +243,7 @@ class History:
             self.report_time(3600)
             self.start_turn()
             self.run_batch(is_healthy=True)
+            self.check()
         assert (self.alarms, self.running) == ({}, {})
 
 
@@ -263,6 +264,5 @@ async def test_no_alarm_is_lost_or_fires_early_or_twice(seed, monkeypatch):
         history.check()
 
     history.heal()
-    history.check()
     await history.check_equal()
     assert history.machine.binding.contents.attempts.account.size == 0
