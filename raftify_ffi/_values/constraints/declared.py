@@ -61,7 +61,7 @@ def declared_in(metadata: Iterable[Any], is_in_model: bool) -> Declared:
 
 def configured_for(cls: type[Any], config: Mapping[str, Any]) -> Declared:
     """Returns the constraints that the configuration of a model gives all values of a class."""
-    if issubclass(cls, str):
+    if cls is str:
         return Declared({name: limit for name in _NAMES if (limit := config.get(f"str_{name}")) is not None})
     if cls is float and config.get("allow_inf_nan") is False:
         return Declared({"allow_inf_nan": False})

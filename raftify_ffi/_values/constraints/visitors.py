@@ -152,7 +152,7 @@ def _contents(annotation: Any, place: Place) -> Visitor | None:
     if is_model(cls):
         return _model(annotation, place.scope)
     if is_record(annotation):
-        config = getattr(cls, "__pydantic_config__", None) or place.config
+        config = getattr(cls, "__pydantic_config__", place.config)
         return _record(cls, _fields_of(annotation), place._replace(config=config))
 
     if not arguments:

@@ -1,5 +1,6 @@
 """The constraints of pydantic and annotated-types hold for a datastore's arguments, and for what its commands change."""
 
+import enum
 import pickle
 import re
 from dataclasses import dataclass, field
@@ -173,6 +174,26 @@ def test_a_constraint_holds_in_a_model(annotation, valid, invalid):
 def test_the_configuration_of_a_model_counts(config, annotation, valid, invalid):
     model, value = model_of(annotation, valid, ConfigDict(**config))
     assert_checked(model, value, model.model_construct(value=invalid))
+
+
+class Size(enum.StrEnum):
+    LARGE = "large"
+
+
+@pydantic.dataclasses.dataclass
+class Label:
+    text: str
+
+
+@pytest.mark.parametrize("value", [Size.LARGE, Label("large")], ids=["enum", "pydantic dataclass"])
+def test_the_configuration_does_not_limit_what_pydantic_exempts(value):
+    model, _ = model_of(type(value), value, ConfigDict(str_max_length=1))
+    shop, row = shop_of(model), model(value=value)
+    state = shop()
+
+    state.take(row)
+    in_command(state, lambda: state.rows.update({1: row}))
+    assert state.rows[1] == row
 
 
 class Struct(msgspec.Struct):
