@@ -21,6 +21,7 @@ from .additions import Addition, additions_in, marked_fields, reject_misplaced
 from .converted_types import MemberLiteral, WrappedType
 from .generics import open_parameters
 from .json_type import JsonType
+from .model_fields import validated_type
 from .resolving import resolved
 from .table_types import TableBacked
 from .type_info import (
@@ -229,6 +230,11 @@ class _TypeWalk:
             raise TypeError(
                 f"{name} derives from Replicated, so it can only be the type of a field or of a dict's values: "
                 f"`one: {name}`, `many: dict[str, {name}]`"
+            )
+        if not is_in_model and (validated := validated_type(named)) is not None:
+            raise TypeError(
+                f"{name} is supported only within a pydantic model; make it the field of a model, or declare "
+                f"{validated[0].__name__}"
             )
         advice = _REPLACEMENTS.get(origin, _MODEL_FIELD_ADVICE if is_in_model else NOT_STATE_ADVICE)
         raise TypeError(

@@ -158,7 +158,7 @@ class FieldTranslator:
 
         if self._uses_enum_values:
             annotation = _as_values(annotation)
-        if (validated := _validated_type(annotation)) is not None:
+        if (validated := validated_type(annotation)) is not None:
             annotation, implied = validated
             limits = implied | limits
         elif annotation is str:
@@ -192,7 +192,7 @@ class FieldTranslator:
         return Union[tuple(members)]  # noqa: UP007  (the members are only known at run time)
 
 
-def _validated_type(annotation: Any) -> tuple[type, _Limits] | None:
+def validated_type(annotation: Any) -> tuple[type, _Limits] | None:
     """Returns the plain type of the values, if this class only names their validator."""
     if not isinstance(annotation, type):
         return None

@@ -176,6 +176,12 @@ def test_the_configuration_of_a_model_counts(config, annotation, valid, invalid)
     assert_checked(model, value, model.model_construct(value=invalid))
 
 
+@pytest.mark.parametrize(("annotation", "plain"), [(EmailStr, "str"), (AwareDatetime, "datetime")])
+def test_a_type_that_needs_a_model_says_so(annotation, plain):
+    with pytest.raises(TypeError, match=f"only within a pydantic model; .* or declare {plain}$"):
+        shop_of(annotation)
+
+
 class Size(enum.StrEnum):
     LARGE = "large"
 
