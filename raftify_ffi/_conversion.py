@@ -10,13 +10,14 @@ from typing import Any
 
 from ._apply.faults import LocalFault, is_node_fault
 from ._classes.definition.class_rules import ClassKind, rules_of
+from ._classes.definition.datastore_hints import derives_from_kit_class
 from ._classes.definition.interface import Interface
 from ._classes.definition.replicated import Replicated, versions_of
 from ._classes.definition.signature import wrong_call
 from ._classes.snapshot.framing import ROW, head_if_any, peek_start
 from ._classes.snapshot.read_back import ReadBack
 from ._datastore.admin.repairs import not_a_datastore
-from ._datastore.kit.interface import NewKit
+from ._datastore.kit.interface import KitReading, NewKit
 from ._datastore.machine import DatastoreMachine
 from ._datastore.releases.advice import other_outcome_text
 from ._datastore.releases.versions import check_stored_class
@@ -29,7 +30,7 @@ from ._deterministic.inactive_fields import open_added_fields
 from ._deterministic.object_source import ObjectSource
 from ._deterministic.snapshots.object_snapshots import ObjectSnapshots
 from ._deterministic.verdicts import frees_space, judge
-from ._formats import ADMIN_PREFIX, DATASTORE_FORMAT
+from ._formats import ADMIN_PREFIX, DATASTORE_FORMAT, HOSTED_KIT_FORMAT
 from ._machine.admin_source import Source
 from ._machine.digest.state_walk import StateWalk
 from ._model.prepare import PrepareBatch, Verdict
@@ -44,6 +45,8 @@ class ConvertingMachine(DatastoreMachine):
         super().__init__(state, new_kit, is_blank=is_blank)
         self._calls = CallApplier(self)
         self._snapshots = ObjectSnapshots(self)
+        #: During a conversion, the data of the old class's kit.
+        self._kit_parts: KitReading | None = None
 
     @property
     def _datastores(self) -> dict[int, Interface]:
@@ -130,11 +133,25 @@ class ConvertingMachine(DatastoreMachine):
     async def reload(self, read_back: ReadBack) -> None:
         await self._snapshots.reload(read_back)
 
+    async def upgrade(self, version: int, index: int, format: int = 1) -> None:
+        """The datastore's kit takes over the kit's parts, so that no job is lost, and each lock keeps its holder."""
+        if self._is_unconverted and version >= self._first_datastore and format >= HOSTED_KIT_FORMAT:
+            self.raise_format(format)
+            if any(derives_from_kit_class(part.cls) for part in self.interface.layout.parts.values()):
+                self._kit_parts = await self.kit.load().read_parts_of(self.interface, self.state)
+        try:
+            await super().upgrade(version, index, format)
+        finally:
+            self._kit_parts = None
+
     async def _end_migration(self, old: Interface, contents: Contents | None) -> None:
         if self._is_unconverted:  # the conversion has failed
             self.snapshot_is_due.set()
-        else:
-            await super()._end_migration(old, contents)
+            return
+
+        await super()._end_migration(old, contents)
+        if self._kit_parts is not None:
+            self.kit.load().install(self._kit_parts)
 
     # ---- snapshots ---------------------------------------------------------------------------------------------------
 

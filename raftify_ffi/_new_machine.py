@@ -15,6 +15,9 @@ def new_machine(state: Replicated) -> Machine:
         return DeterministicMachine(state)
 
     versions = versions_of(type(state))
+    if any(one.layout.outboxes for one in versions.values()):
+        KitMachine.preload()  # or the first job would block the event loop
+
     oldest = versions[min(versions)]
     if rules_of(oldest.cls).kind is ClassKind.DETERMINISTIC:
         return ConvertingMachine(state, _new_kit)
@@ -22,5 +25,4 @@ def new_machine(state: Replicated) -> Machine:
 
 
 def _new_kit(datastore: Machine) -> KitMachine:
-    """The only use of the kit from below it."""
     return KitMachine(datastore)

@@ -156,7 +156,7 @@ def _check_fields(kind: str, layout: Layout) -> None:
         if derives_from_kit_class(part.cls):
             raise TypeError(
                 f"{kind}.{name} is a part of the kit, which a datastore's cluster already serves to `kit.on(raft)`; "
-                "remove it. To put jobs in a command, declare an Outbox, as in `mails: Outbox[Mail]`"
+                "remove the field. To put jobs in a command, declare an Outbox, as in `mails: Outbox[Mail]`"
             )
         if name != "alarms" or not is_alarms(part):
             raise TypeError(

@@ -63,7 +63,7 @@ class BatchJudge:
             growth = max(0, growth - 2 * len(call))  # its data replaces other data, but the copies of its names are new
             if growth and cluster is not None and not cluster.has_burst_room(growth):
                 return self._defer(cluster, is_small)
-        elif (objection := self._objection(limits, needed, headroom, is_small)) is not None:
+        elif (objection := self.objection(limits, needed, headroom, is_small)) is not None:
             return objection
         else:
             growth = max(growth, len(call) + _ENTRY_OVERHEAD_BYTES)
@@ -85,7 +85,7 @@ class BatchJudge:
         self._machine.size.accounts.ledger.spare = min(limit.spare(self._machine.work.plan) for limit in limits)
         return self._is_exempt(call)
 
-    def _objection(self, limits: list[Limit], needed: int, headroom: int, is_small: bool) -> Verdict | None:
+    def objection(self, limits: list[Limit], needed: int, headroom: int, is_small: bool) -> Verdict | None:
         """Returns None if a command that needs this many bytes fits now."""
         for limit in limits:
             if not limit.has_room(needed) and self._machine.limits.make_room(limit, needed, self._batch.wake):

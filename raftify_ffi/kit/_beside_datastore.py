@@ -2,7 +2,9 @@
 
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from typing import Any
 
+from .._classes.definition.interface import Interface
 from .._classes.host.machine_host import MachineHost
 from .._classes.size.estimate import StateSize
 from .._context.moment import Moment
@@ -10,12 +12,12 @@ from .._datastore.kit.interface import HostedKit, Judged
 from .._datastore.kit.jobs import Job
 from .._deterministic.digests import object_walk
 from .._deterministic.machine import DeterministicMachine
-from .._deterministic.snapshots.serialized_state import Reading
+from .._deterministic.snapshots.serialized_state import Reading, snapshot_of
 from .._deterministic.verdicts import BatchJudge
 from .._formats import HOSTED_KIT_FORMAT
 from .._machine.base import Machine
 from .._machine.digest.state_walk import Fetch, StateWalk
-from .._model.prepare import PrepareBatch, Verdict
+from .._model.prepare import WAIT, PrepareBatch, Verdict
 from ._shared import SharedState
 
 
@@ -73,11 +75,15 @@ class _Batch:
 
         limits = [(limit, growth) for prefix, growth in by_prefix.items() if (limit := self._judge.limit_of(prefix))]
         for limit, growth in limits:
-            if not limit.has_room(limit.pending + growth):
-                return limit.error(limit.pending + growth, 0)
+            if (objection := self._judge.objection([limit], growth, 0, False)) is not None:
+                return objection
         for limit, growth in limits:
             limit.pending += growth
         return None
+
+    def make_room(self, growth: int) -> bool:
+        cluster = self._judge.cluster
+        return cluster is not None and self._judge.objection([cluster], growth, 0, False) is WAIT
 
 
 class KitMachine(DeterministicMachine, HostedKit):
@@ -90,6 +96,11 @@ class KitMachine(DeterministicMachine, HostedKit):
         #: The calls that have been applied since the watches were last checked.
         self._applied_calls = 0
         self.install(None)
+
+    @staticmethod
+    def preload() -> None:
+        """Analyzes the kit's classes, which takes most of the time that a process needs for its first kit."""
+        SharedState()
 
     def _new_size(self) -> StateSize:
         return _TotalSize(self, self._datastore.size)
@@ -123,6 +134,21 @@ class KitMachine(DeterministicMachine, HostedKit):
 
     def new_reading(self) -> Reading:
         return self._snapshots.new_reading()
+
+    async def read_parts_of(self, interface: Interface, state: Any) -> Reading:
+        """A field is taken if it has the name that `SharedState` uses, or is the only one of its class."""
+        combined = object.__new__(SharedState)
+        vars(combined).update(vars(self.state))
+        for name, own in self.interface.layout.parts.items():
+            found = [one for one, part in interface.layout.parts.items() if part.cls is own.cls and part.key is None]
+            if name in found or len(found) == 1:
+                vars(combined)[name] = vars(state)[name if name in found else found[0]]
+
+        reading, format = self.new_reading(), self.interface.format
+        await reading.take_all(
+            await snapshot_of(self.interface, combined, self.moment, self.versions, self.warn_once, format)
+        )
+        return reading
 
     def install(self, reading: Reading | None) -> None:
         self.is_used = reading is not None

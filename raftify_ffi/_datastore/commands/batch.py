@@ -171,7 +171,7 @@ class BatchRun:
         if len(entry.result) > self.max_entry_bytes or len(data := encode_entry(entry)) > self.max_entry_bytes:
             return None
         if (objection := self.quota.objection(growth, len(data))) is not None:
-            return objection
+            return WAIT if growth > 0 and self._kit.used and self._kit_batch.make_room(growth) else objection
         if entry.jobs and (objection := self._kit_batch.admit_jobs(self.draft.jobs)) is not None:
             return objection
         self.count(entry, growth)

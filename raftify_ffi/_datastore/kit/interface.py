@@ -4,6 +4,7 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from ..._classes.definition.interface import Interface
 from ..._context.moment import Moment
 from ..._machine.base import Machine
 from ..._machine.digest.state_walk import Fetch, StateWalk
@@ -25,6 +26,9 @@ class KitBatch(Protocol):
 
     def admit_jobs(self, jobs: Sequence[Job]) -> Verdict | None:
         """Counts the jobs towards the quotas of their prefixes, or else returns an objection."""
+
+    def make_room(self, growth: int) -> bool:
+        """Returns whether an eviction has begun for a command that exceeds the quota. It wakes the batch."""
 
 
 class KitReading(Protocol):
@@ -59,6 +63,10 @@ class HostedKit(Machine):
 
     @abstractmethod
     def new_reading(self) -> KitReading: ...
+
+    @abstractmethod
+    async def read_parts_of(self, interface: Interface, state: Any) -> KitReading:
+        """Copies the kit's parts in a deterministic class into a state for `install`."""
 
     @abstractmethod
     def install(self, reading: Any) -> None:

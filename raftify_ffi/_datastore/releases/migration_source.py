@@ -69,6 +69,7 @@ class _Writer:
         self._interface = interface
         self._suffix = f"V{interface.version}"
         self._old = {one.name: one for one in recorded.fields}
+        self._outboxes = recorded.outboxes
         self._new = {one.name: one for one in own_schema(interface.cls).schema.fields}
         self._retired = interface.cls.__raftify_retired__
         #: The old field that each new one gets its value from.
@@ -84,6 +85,7 @@ class _Writer:
         before = f"{interface.cls.__name__}{self._suffix}"
         version = f", version={interface.version}" if interface.version > 1 else ""
         old_fields = [self._old_field(field) for field in self._old.values()]
+        old_fields += map(self._old_outbox, self._outboxes)
         old_class = _block(
             f"class {before}(Datastore, name={_literal(interface.name)}{version}):",
             "# Copy the previous commands and queries here, or calls will fail until the activation.",
@@ -126,6 +128,12 @@ class _Writer:
             self._imports |= {"import typing", *(f"from raftify_ffi import {type(one).__name__}" for one in indexes)}
             text = f"typing.Annotated[{text}, {', '.join(map(repr, indexes))}]"
         return f"{field.name}: {text}"
+
+    def _old_outbox(self, field: Field) -> str:
+        self._imports.add("from raftify_ffi import Outbox")
+        line = f"{field.name}: Outbox[{self._old_type(field.type[0].items[0], None, needs_frozen=False)}]"
+        own = repr(getattr(self._interface.cls, field.name)) if field.name in self._interface.layout.outboxes else ""
+        return line if own in ("", f"Outbox({field.name!r})") else f"{line} = {own}"
 
     def _old_indexes(self, table: Field, target: str) -> list[Index]:
         """No indexes are recorded in the schema, so these are the release's own, as far as the old rows can have them."""

@@ -32,11 +32,11 @@ def missing_format(method: Method[Any, Any, Any], refusal: Refused) -> int | Non
         return _CHANNELS_FORMAT
     if method.formats is not None and (_says(refusal, "has no command") or _says(refusal, "has no part '_quotas'")):
         return method.formats.start
-    return None
+    return HOSTED_KIT_FORMAT if _says(refusal, "has no part") else None  # the previous release says so for a datastore
 
 
 async def wait_for_format(caller: Caller, needed: int, limit: float | None) -> None:
-    """Returns once this library format is active. Raises `Refused` if it is not within `limit` seconds, or cannot be."""
+    """Returns once this library format is active. Raises `Refused` if it is not, or cannot be, within `limit` seconds."""
     begun, retries = time.monotonic(), 0
     while (left := remaining(limit, begun)) != 0:
         format = None
@@ -46,7 +46,7 @@ async def wait_for_format(caller: Caller, needed: int, limit: float | None) -> N
         if format is not None:
             if format.active >= needed:
                 return
-            if min(format.supported.values(), default=needed) < needed:
+            if limit is not None and min(format.supported.values(), default=needed) < needed:
                 break
 
         await asyncio.sleep(_BACKOFF.delay(retries, limit=remaining(limit, begun)))

@@ -6,12 +6,14 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from ..._errors import (
+    OLDER_RELEASE,
     LeadershipLost,
     NotLeader,
     Overloaded,
     QuotaExceeded,
     RaftError,
     RaftTimeout,
+    Refused,
     ResultLost,
     SessionExpired,
 )
@@ -30,11 +32,17 @@ def is_transient(error: BaseException) -> bool:
 
 
 async def with_retries[T](call: Callable[[], Awaitable[T]]) -> T:
-    """Retries a call until the cluster answers it. The call must be idempotent."""
-    retries = 0
+    """Retries a call until the cluster answers it, also through a rolling upgrade. The call must be idempotent."""
+    retries, has_warned = 0, False
     while True:
         try:
             return await call()
+        except Refused as error:
+            if error.code != OLDER_RELEASE:
+                raise
+            if not has_warned:
+                log_failure("a call", error)
+            has_warned = True
         except RaftError as error:
             if not is_transient(error):
                 raise

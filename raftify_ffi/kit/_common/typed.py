@@ -18,7 +18,7 @@ from ..._errors import InvalidArgument, Refused
 from ..._util.models import MODEL_KEY, generic_origin, is_model, model_tag
 from ..._values.codec.compare import field_names, identical, loss
 from ..._values.constraints.check import ConstraintCheck
-from ..._values.types.type_info import annotations_in, reject_crashing_unions
+from ..._values.types.type_info import reject_crashing_unions
 from .declared_fields import encode_fields
 from .errors import WrongType
 from .model_form import ModelForm
@@ -135,7 +135,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
 
 
 class _ModelCodec[V = Any](_TypedCodec[V]):
-    """For a type with pydantic models. Only a writer checks their constraints, so tightening one hides no value."""
+    """For a type that msgspec lacks, such as a model. Only a writer checks constraints, so tightening one hides no value."""
 
     def __init__(self, annotation: Any) -> None:
         self._form = ModelForm(annotation, _fits)
@@ -192,7 +192,7 @@ def _name_of(annotation: Any) -> str:
     return annotation.__name__ if is_class else str(annotation)
 
 
-class _UnsupportedModel(Exception):
+class _UnsupportedType(Exception):
     """Its message says what to declare instead."""
 
 
@@ -203,13 +203,12 @@ def _typed(annotation: Any) -> ValueCodec[Any]:
         msgspec.json.schema(annotation)  # unlike a decoder, this rejects classes that msgspec cannot convert
         return _TypedCodec(annotation, msgspec.inspect.type_info(annotation))
     except TypeError:
-        if not any(map(is_model, annotations_in(annotation))):
-            raise
+        pass
 
     try:
         return _ModelCodec(annotation)
     except (TypeError, NameError) as error:
-        raise _UnsupportedModel(error) from None
+        raise _UnsupportedType(error) from None
 
 
 def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
@@ -220,7 +219,7 @@ def value_codec(where: str, annotation: Any) -> ValueCodec[Any]:
         return _UNTYPED
     try:
         return _typed(annotation)
-    except _UnsupportedModel as error:
+    except _UnsupportedType as error:
         raise InvalidArgument(f"{where}: {_name_of(annotation)} is not supported as a value type: {error}") from None
     except TypeError, NameError, AttributeError:
         raise InvalidArgument(

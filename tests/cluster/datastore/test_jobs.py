@@ -15,6 +15,7 @@ from raftify_ffi import (
     RaftError,
     RaftServiceClient,
     Refused,
+    Replicated,
     Table,
     Timed,
     command,
@@ -51,6 +52,28 @@ class Shop(Datastore, Timed):
     @query
     def numbers(self) -> list[int]:
         return list(self.orders)
+
+
+class Letters(Datastore):
+    letters: Outbox[str] = Outbox("app:letters")
+
+    @command
+    def send(self, text: str) -> None:
+        self.letters.put(text)
+
+
+class WithParts(Replicated, name="Letters"):
+    jobs: kit.Queues
+    leases: kit.Leases
+    dicts: kit.Dicts
+
+    def __init__(self) -> None:
+        self.jobs, self.leases, self.dicts = kit.Queues(), kit.Leases(), kit.Dicts()
+
+
+class Converted(Letters, name="Letters", version=2, before=WithParts):
+    def upgrade(self, old: WithParts) -> None:
+        pass
 
 
 async def test_members_and_clients_use_the_whole_kit_beside_the_datastore(raft_cluster, tmp_path):
@@ -109,6 +132,48 @@ async def test_a_cache_gives_way_to_rows(raft_cluster):
                     break
                 await asyncio.sleep(0.01)
         assert await cache.size() < 100
+
+
+@pytest.mark.parametrize("prefix", ["", "app"])
+async def test_a_cache_gives_way_to_one_large_command(raft_cluster, prefix):
+    cluster = await raft_cluster(Letters, nodes=1, state_quota="100MB" if prefix else "2MB", enforce_state_quota=True)
+    raft = cluster.leader.raft
+    async with kit.on(raft).within(TIMEOUT) as shared:
+        await shared.set_prefix_quota("app", "2MB" if prefix else "100MB")
+        cache = shared.dict("app:cache")
+        await cache.set_max_size("10MB")
+        for key in range(15):
+            await cache.set(str(key), b"x" * 100_000)
+        assert await cache.size() == 15
+
+        await raft.within(TIMEOUT).call(Letters.send, "x" * 900_000)
+        assert await cache.size() < 15
+
+
+async def test_a_conversion_keeps_the_jobs_timers_and_locks_of_the_old_class(raft_cluster):
+    releases = [WithParts]
+    cluster = await raft_cluster(lambda: releases[-1](), nodes=1)
+    async with kit.on(cluster.leader.raft, queues="jobs") as shared:
+        await shared.queue("app:letters").put("old", delay=0.1)
+        await shared.timers.cron("nightly", "0 3 * * *", queue="reports")
+        await shared.dict("settings").set("theme", "dark")
+
+    releases.append(Converted)
+    await cluster.restart_all()
+    async with kit.on(cluster.leader.raft).within(TIMEOUT) as shared, shared.lock("report"):
+        await cluster.leader.raft.set_version(2, timeout=TIMEOUT)
+        async with kit.connect(cluster.addrs[1]) as other:
+            with pytest.raises(kit.NotAcquired):
+                async with other.lock("report", timeout=0):
+                    pass
+        await cluster.call(Converted.send, "new")
+
+    await cluster.leader.kill()
+    await cluster.nodes[0].start()
+    async with kit.connect(cluster.addrs[1]).within(TIMEOUT) as shared:
+        assert {(await shared.queue("app:letters").take()).value for _ in range(2)} == {"old", "new"}
+        assert (await shared.timers.get("nightly")).queue == "reports"
+        assert await shared.dict("settings").get("theme") == "dark"
 
 
 @pytest.mark.parametrize("seed", range(1))

@@ -25,11 +25,15 @@ ANN = NewAccount(
 
 
 def test_the_previous_release_leads_and_keeps_the_values_of_types_that_it_lacks(tmp_path: Path) -> None:
-    with ProcessCluster(tmp_path, script("accounts_node.py", "OldAccount", environment=older_environment())) as cluster:
+    with ProcessCluster(
+        tmp_path, script("evolving_accounts_node.py", "OldAccount", environment=older_environment())
+    ) as cluster:
         with cluster.connect() as client:
             client.call(Old.put, 0, OldAccount(name="Bob"))
         for node_id in (1, 2):
-            cluster[node_id].restart(script("accounts_node.py", "NewAccount", environment=environment()), graceful=True)
+            cluster[node_id].restart(
+                script("evolving_accounts_node.py", "NewAccount", environment=environment()), graceful=True
+            )
 
         cluster.transfer(cluster[1])
         with cluster[1].connect() as client:

@@ -44,7 +44,7 @@ async def test_a_query_that_takes_too_long_is_an_error_at_its_caller_that_says_w
         async def elsewhere(timeout: float) -> None:
             await raft.within(timeout).call(Purse.slow)
 
-        local = f"^Purse.slow.* (has not replied|did not finish).*; {SLOW_QUERY_ADVICE}$"
+        local = f"^Purse.slow.* (has not replied|did not finish).*; {SLOW_QUERY_ADVICE}(, or give it more time .*)?$"
         remote = f"{local}|^Purse.slow.*: no reply within"  # the node's reason may miss a client's deadline
         calls: list[tuple[Callable[[float], Awaitable[Any]], str]] = [
             (lambda timeout: raft.within(timeout).call(Purse.slow), local),

@@ -313,13 +313,15 @@ def test_a_command_within_a_wrapper_or_with_an_unknown_option_is_refused():
         encoded(["raftify", 1, "set", bare]),
         encoded(["Desk", 1, "table set", bare]),
         encoded(["Desk", 1, "run", {"number": 0, "$caller": call}]),
-        encoded(["Desk", 1, "set", bare, [call]]),
         by_hand(call="set", table="users", key=key(1), row=user("a"), only_if_absent=True),
         by_hand(call="list"),
         by_hand(call="set", table="user", key=key(1), row=user("a")),
     ]
     assert [verdict for verdict in deployment.commit(*calls) if not isinstance(verdict, Refused)] == []
     assert len(deployment.log) == 1
+
+    with pytest.raises(Refused, match="expected the name of a part"):  # the kit rejects it when it is applied
+        deployment.commit(encoded(["Desk", 1, "set", bare, [call]]))
 
 
 # ---- properties ------------------------------------------------------------------------------------------------------

@@ -1,10 +1,13 @@
 """Declaring an `Outbox`, putting jobs, and what the leader checks."""
 
 import copy
+import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
+from pydantic import HttpUrl
 
 from raftify_ffi import (
     ApplyError,
@@ -221,10 +224,28 @@ def test_a_prefix_quota_counts_all_jobs_of_a_batch():
     pair = Pair(Shop)
     pair.commit(kit_call("_quotas", PrefixQuotas.set_prefix_quota, "app", 2500))
     job = pair.encode(Shop.run, "self.orders[self.raft.index] = 'a'; self.texts.put('x' * 1000)")
-    *accepted, rejected = pair.prepare(job, job, job)
+    *accepted, rejected = pair.commit(job, job, job)
     assert all(isinstance(verdict, bytes) for verdict in accepted)
-    assert "--prefix app" in str(rejected)
+    assert re.search(r"would add about 1,\d+ bytes.*--prefix app", str(rejected))
     pair.call(Shop.run, "self.mails.put(Mail('x' * 5000))")
+
+
+def test_a_job_can_have_the_types_of_a_row():
+    @dataclass
+    class Upload:
+        file: Path
+        source: HttpUrl
+
+    class Files(Datastore):
+        uploads: Outbox[Upload]
+
+        @command
+        def add(self, upload: Upload) -> None:
+            self.uploads.put(upload)
+
+    files = Files()
+    files.add(upload := Upload(Path("a.txt"), HttpUrl("https://example.com/a")))
+    assert [job.value for job in jobs_of(files, Files.uploads)] == [upload]
 
 
 async def test_the_type_of_the_jobs_follows_the_rules_of_a_table():
@@ -241,8 +262,9 @@ async def test_the_type_of_the_jobs_follows_the_rules_of_a_table():
         pair.call(cls.run, "pass")
 
     first = release({"mails": Outbox[Mail]})
-    with pytest.raises(WrongDirectory, match=r"Shop.mails\[…\] was .* but is now str"):
+    with pytest.raises(WrongDirectory, match=r"Shop.mails\[…\] was .* but is now str") as refusal:
         await Pair(first).restart(release({"mails": Outbox[str]}))
+    assert "    mails: Outbox[" in str(refusal.value)  # the printed `before=` class needs it
     with pytest.raises(WrongDirectory, match="adds letters and lacks mails"):
         await Pair(first).restart(release({"letters": Outbox[Mail]}))
     await Pair(first).restart(release({"letters": Outbox[Mail]}, retired=["mails"]))
