@@ -32,7 +32,9 @@ class ExceptionPlace(NamedTuple):
 
     def warning(self, source: str, error: BaseException) -> str:
         """`source` is what raised the exception, such as "a query"."""
-        text = f"{source} raised {text_of(error)} (in {self.location}). If that is expected, raise raftify_ffi.Refused instead"
+        is_handler = any(frame.f_code.co_name == "on_alarm" for frame, _ in traceback.walk_tb(error.__traceback__))
+        advice = "catch it in on_alarm" if is_handler else "raise raftify_ffi.Refused instead"
+        text = f"{source} raised {text_of(error)} (in {self.location}). If that is expected, {advice}"
         if self.line and self.is_in_application:
             text += ", or add `# raftify: ignore[exception]` to that line"
         return escape(text)

@@ -332,7 +332,7 @@ class Timed(Replicated):
         return None
 
     def on_alarm(self, name: str) -> None:
-        """Override this to handle an alarm. Like a command, it runs on every node and may change the state."""
+        """Override this to handle an alarm. It runs like a command, and may change the state."""
         raise NotImplementedError(f"{type(self).__name__} sets alarms, so it must define on_alarm(self, name)")
 
     @internal_from(2)

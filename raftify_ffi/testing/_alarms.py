@@ -8,6 +8,7 @@ from .._classes.timed import Alarms, Timed
 from .._context.moment import MomentAlone
 from .._errors import InvalidArgument
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
+lazy from .._datastore.commands.alarm_run import call_alarm_handler
 
 #: An alarm that a handler sets takes at least this long, as on a node. Otherwise one without a delay would fire forever.
 _MIN_STEP_SECONDS: Final = 0.01
@@ -61,13 +62,15 @@ def advance_time(store: Timed, seconds: Duration) -> None:
         if alarms.passed >= end:
             return
         next_time = alarms._next_time()
+        if math.isclose(next_time, end):  # a sum of delays has rounding errors
+            end = max(end, next_time)
         alarms.passed = min(end, next_time if next_time > alarms.passed else alarms.passed + _MIN_STEP_SECONDS)
 
 
 def _alarms_of(store: Timed) -> Alarms:
-    name = type(store).__name__
+    name = store.__name__ if isinstance(store, type) else type(store).__name__
     if not isinstance(store, Timed):
-        raise InvalidArgument(f"{name} has no alarms; pass an object of a class that derives from Timed")
+        raise InvalidArgument(f"{name} has no alarms; pass an instance of a class that derives from Timed")
     if type(store.raft) is not MomentAlone:
         raise InvalidArgument(f"this {name} belongs to a node, which fires its alarms itself; pass a new {name}()")
     return store.alarms
@@ -80,7 +83,7 @@ def _start_countdowns(alarms: Alarms) -> None:
 def _fire(store: Timed, name: str) -> None:
     store.alarms.cancel(name)
     try:
-        store.on_alarm(name)
+        call_alarm_handler(store, name)
     except BaseException:
         store.alarms.set_early(name, 0)
         raise

@@ -5,6 +5,7 @@ An alarm stays set until the entry of its handler cancels it, so no failure can 
 
 import time
 from collections.abc import Callable
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -57,6 +58,14 @@ _NO_RESULT: Final = msgpack.encode(None)
 
 def has_alarm_handler(cls: type[Any]) -> bool:
     return issubclass(cls, Timed) and cls.on_alarm is not Timed.on_alarm
+
+
+def call_alarm_handler(state: Timed, name: str) -> None:
+    """Raises `TypeError` for a handler whose body would not run, so that its alarm is kept."""
+    handler = state.on_alarm
+    if iscoroutinefunction(handler) or isgeneratorfunction(handler) or isasyncgenfunction(handler):
+        raise TypeError(f"{type(state).__name__}.{ALARM_HANDLER} is async or a generator; make it a plain method")
+    handler(name)
 
 
 def shown_name(name: str) -> str:
@@ -227,7 +236,7 @@ class AlarmRun:
 
 def _call_handler(state: Timed, name: str) -> bytes:
     state.alarms.cancel(name)
-    state.on_alarm(name)
+    call_alarm_handler(state, name)
     return _NO_RESULT
 
 

@@ -24,6 +24,7 @@ from ..._ffi.timeouts import DEFAULT, Timeout
 from ..._model.status import Status
 from ..._util.backoff import Backoff
 from ..._util.cancel_scope import cancel_all
+from ..._util.escape import escape
 from ..leadership import CANNOT_LEAD, Member
 from ..running import RunningNode
 from ..store_reports import StoreReports
@@ -56,7 +57,7 @@ def failure_notice(attempts: AlarmAttempts) -> str:
         return ""
     first = next(iter(attempts.failures.values()))
     return (
-        f"warning: {ALARM_HANDLER} has failed for {_named(attempts.failures)}, and will be retried: {first.text}. "
+        f"warning: {ALARM_HANDLER} has failed for {_named(attempts.failures)}, and will be retried: {escape(first.text)}. "
         "Fix the cause, or cancel the alarm"
     )
 
@@ -203,6 +204,10 @@ class AlarmTurns:
 
         for turn in turns:
             if turn.node not in connected:
+                names = [name for name, one in self._machine.binding.contents.attempts.running.items() if one == turn]
+                if names:
+                    text = "node %d was lost while it ran %s for %s, which will be retried"
+                    self._node.log.warning(text, turn.node, ALARM_HANDLER, _named(names))
                 await self._propose(EndTurn(turn, None))
         return can_spare_leader(status, nodes & connected)
 

@@ -68,6 +68,32 @@ def test_a_handler_that_raises_is_undone_and_its_alarm_stays_due():
     assert (list(bell.rings.values()), pending_alarms(bell)) == (["tea"], {})
 
 
+def test_rounding_errors_skip_no_firing():
+    class Ticker(Datastore, Timed):
+        ticks: int = 0
+
+        def on_alarm(self, name):
+            self.ticks += 1
+            self.alarms.set(name, 0.1)
+
+    ticker = Ticker()
+    ticker.alarms.set("tick", 0.1)
+    advance_time(ticker, 0.3)
+    assert ticker.ticks == 3
+
+
+def test_an_async_handler_fails_and_keeps_its_alarm():
+    class Sleeper(Datastore, Timed):
+        async def on_alarm(self, name):
+            pass
+
+    sleeper = Sleeper()
+    sleeper.alarms.set("wake", 1)
+    with pytest.raises(TypeError, match=r"Sleeper\.on_alarm is async"):
+        advance_time(sleeper, 1)
+    assert pending_alarms(sleeper) == {"wake": 0}
+
+
 def test_mistakes_are_explained():
     with pytest.raises(InvalidArgument, match="belongs to a node"):
         advance_time(Pair(Bell).state, 1)
