@@ -33,6 +33,10 @@ class MistakeFinder(MistakeChecks):
         """Looks in the newest version for alarm handlers that never run."""
         self.findings.add(find_suspended_handlers(interfaces[max(interfaces)]))
 
+    def load_call_checks(self) -> None:
+        """Completes the lazy import. While an entry is applied, a lack of file descriptors would stop the node."""
+        _ = CallCheck
+
     def call_checks(self, interface: Interface) -> CallCheck:
         if interface.version not in self._call_checks:
             self._call_checks[interface.version] = CallCheck(interface, self.findings)

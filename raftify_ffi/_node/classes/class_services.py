@@ -70,6 +70,8 @@ class ClassServices(StoreServices):
 
         if self._checks is not None:
             self._checks.begin(status.held_index, status.snapshot_index, host.finder.findings)
+        if self._checks is not None or machine.prepare_step is None:  # every node runs some of its code
+            host.finder.load_call_checks()
         machine.attach(host)
         host.finder.check_handlers(machine.declared)
         release_sources()

@@ -200,6 +200,18 @@ def test_the_node_of_a_datastore_loads_nothing_of_deterministic_classes(migratio
         assert (f"raftify_ffi._checks.{checks}" in modules) == bool(migration)
 
 
+def test_a_deterministic_class_has_its_checks_before_the_first_entry(tmp_path):
+    program = """
+        from raftify_ffi import Config, Raft, kit
+        from raftify_ffi.testing._ports import free_ports
+
+        peers = {number: f"127.0.0.1:{port}" for number, port in enumerate(free_ports(2), start=1)}
+        with Raft.build_blocking(1, peers[1], kit.SharedState(), config=Config(log_dir="data"), peers=peers):
+            pass
+    """
+    assert "raftify_ffi._checks.mistakes.calls" in loaded_by(textwrap.dedent(program), tmp_path)[0]
+
+
 def test_the_index_of_commands_matches_their_modules():
     indexed = {name: names for group in _app._COMMAND_MODULES.values() for name, names in group.items()}
     files = Path(_app.__file__).parent.glob("*.py")
