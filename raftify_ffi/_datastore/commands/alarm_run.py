@@ -147,14 +147,10 @@ class AlarmRun:
         room = self._run.max_entry_bytes * _NAMES_SHARE
         for name in islice(self._attempts.waiting(self._alarms), max_alarms):
             room -= len(name.encode()) + _INTERRUPTION_BYTES
-            if room < 0 or self._was_interrupted(name):
+            if room < 0 or self._attempts.was_interrupted(name):
                 return names or [name]
             names.append(name)
         return names
-
-    def _was_interrupted(self, name: str) -> bool:
-        failure = self._attempts.failures.get(name)
-        return failure is not None and failure.is_interruption
 
     # ---- running a handler -------------------------------------------------------------------------------------------
 
@@ -209,7 +205,7 @@ class AlarmRun:
             return EndAttempt(name)
 
         if durations is None:
-            seconds = _PRESUMED_SECONDS if self._was_interrupted(name) else 0.0
+            seconds = _PRESUMED_SECONDS if self._attempts.was_interrupted(name) else 0.0
             return self._retry(name, f"node {node} was lost during the attempt", seconds, is_interruption=True)
 
         seconds = durations.get(name, 0.0)

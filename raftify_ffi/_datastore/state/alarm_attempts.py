@@ -39,6 +39,10 @@ class AlarmAttempts:
         if (failure := self.failures.pop(name, None)) is not None:
             self.account.charge("", -_RECORD_BYTES - text_size(name, failure.text))
 
+    def was_interrupted(self, name: str) -> bool:
+        failure = self.failures.get(name)
+        return failure is not None and failure.is_interruption
+
     def waiting(self, alarms: Alarms) -> Iterator[str]:
         """Yields the alarms that are due and have no attempt, earliest first."""
         return (name for name in alarms._due_names() if name not in self.running)

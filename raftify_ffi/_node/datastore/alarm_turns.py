@@ -6,6 +6,7 @@ next leader see that a node may be stuck in a handler. That node ends its attemp
 
 import asyncio
 import secrets
+import time
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from itertools import islice
@@ -39,6 +40,8 @@ _POLL_INTERVAL_S: Final = 1.0
 _REVIEW_INTERVAL_S: Final = 0.1
 #: The pause after a turn whose failures have used the reserve of a short disk.
 _SHORT_DISK_BACKOFF: Final = Backoff(1.0, 60.0)
+#: For how many seconds a retry waits for a lost node to be restarted, if the cluster cannot lose another.
+_RESTART_WAIT_S: Final = 15.0
 _MAX_NAMED_ALARMS: Final = 3
 _TASK: Final = "alarm_handlers"
 
@@ -49,6 +52,17 @@ def can_spare_leader(status: Status, stuck: Collection[int]) -> bool:
     """
     successors = [node for node, peer in status.peers.items() if peer.connected and node in status.voters]
     return not stuck or any(node not in stuck for node in successors)
+
+
+def may_retry_lost_turn(status: Status, waited: float, *, is_repeated: bool) -> bool:
+    """Whether to retry the handlers that a node was running when it was lost, `waited` seconds ago.
+
+    One of them may have killed it, and would kill this leader too. But the node may also never return, so they
+    wait for it without a limit only if an attempt has been interrupted before.
+    """
+    others = sum(peer.connected for node, peer in status.peers.items() if node in status.voters)
+    keeps_majority = others > len(status.voters) // 2
+    return keeps_majority or others == len(status.voters) - 1 or (waited >= _RESTART_WAIT_S and not is_repeated)
 
 
 def failure_notice(attempts: AlarmAttempts) -> str:
@@ -93,6 +107,8 @@ class AlarmTurns:
         self._current: Turn | None = None
         self._latest: OwnTurn | None = None
         self._short_disk_turns = 0
+        #: When this node first saw that the node of a turn was lost.
+        self._lost_at: dict[Turn, float] = {}
 
     async def run(self) -> None:
         """Returns when the node has stopped."""
@@ -202,14 +218,36 @@ class AlarmTurns:
         if status.node_id in nodes:
             return False  # `_review` needs the durations of the latest turn
 
-        for turn in turns:
-            if turn.node not in connected:
-                names = [name for name, one in self._machine.binding.contents.attempts.running.items() if one == turn]
-                if names:
-                    text = "node %d was lost while it ran %s for %s, which will be retried"
-                    self._node.log.warning(text, turn.node, ALARM_HANDLER, _named(names))
-                await self._propose(EndTurn(turn, None))
-        return can_spare_leader(status, nodes & connected)
+        lost = {turn for turn in turns if turn.node not in connected}
+        self._lost_at = {turn: at for turn, at in self._lost_at.items() if turn in lost}
+        for turn in lost:
+            await self._end_lost_turn(turn, status)
+
+        stuck = nodes & connected
+        if can_spare_leader(status, stuck):
+            self._node.tasks.succeeded(_TASK)
+            return True
+        text = (
+            f"no alarm fires, because every other voter is lost or stuck in {ALARM_HANDLER}; restart node {min(stuck)}"
+        )
+        self._node.tasks.failed(_TASK, text, as_leader=True)
+        return False
+
+    async def _end_lost_turn(self, turn: Turn, status: Status) -> None:
+        """Until then, its alarms wait. A node that returns ends its own turns."""
+        attempts = self._machine.binding.contents.attempts
+        names = [name for name, one in attempts.running.items() if one == turn]
+        if not names:
+            return
+
+        if turn not in self._lost_at:
+            self._lost_at[turn] = time.monotonic()
+            text = "node %d was lost while it ran %s for %s; start it again, so that the retry need not wait"
+            self._node.log.warning(text, turn.node, ALARM_HANDLER, _named(names))
+
+        waited = time.monotonic() - self._lost_at[turn]
+        if may_retry_lost_turn(status, waited, is_repeated=any(map(attempts.was_interrupted, names))):
+            await self._propose(EndTurn(turn, None))
 
     async def _take_turn(self, binding: Binding) -> None:
         handled = 0 if self._latest is None else len(self._latest.durations)

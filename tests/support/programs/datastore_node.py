@@ -1,6 +1,7 @@
 """A datastore whose commands use random ids and the clock. The program's arguments come from `harness.script`."""
 
 import json
+import os
 import sys
 import time
 from dataclasses import dataclass
@@ -61,6 +62,8 @@ class Tracker(Datastore, Timed):
             print(f"waiting in {name}", flush=True)
             while not Path(name.partition(" for ")[2]).exists():
                 time.sleep(0.05)
+        if name.startswith("crash") and not Path(name.partition(" without ")[2]).exists():
+            os._exit(3)
         if name.startswith("fail") and not Path(name.partition(" without ")[2]).exists():
             raise Refused("the file is missing")
         self.reminders.setdefault(name, []).append(uuid4())

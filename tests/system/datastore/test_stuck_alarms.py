@@ -1,4 +1,4 @@
-"""An alarm handler that does not return blocks its own node, and never the whole cluster."""
+"""An alarm handler that does not return stops its own node, and never the whole cluster."""
 
 import pytest
 
@@ -51,6 +51,7 @@ def test_a_stuck_handler_is_retried_once_its_node_is_back_and_never_takes_the_la
                 client.within(TIMEOUT).call(Tracker.remind_all, [one, "last"])
                 client.within(TIMEOUT).call(Tracker.open, key, "the cluster serves calls")
         assert (runs_of(cluster, one), runs_of(cluster, two), fired(third)) == (1, 1, {"before": 1, "zafter": 1})
+        eventually("the status says why no alarm fires", lambda: "no alarm fires" in str(third.status().failing_tasks))
 
         first.kill(settle=False)
         signal.touch()
@@ -58,6 +59,21 @@ def test_a_stuck_handler_is_retried_once_its_node_is_back_and_never_takes_the_la
         eventually("every alarm", lambda: fired(third) == expected)
         first.start()
         assert raftify_cli(tmp_path, "verify", third.addr).returncode == 0
+
+
+def test_a_handler_that_has_killed_its_node_is_retried_once_that_node_is_back(tmp_path):
+    name = f"crash without {tmp_path / 'fix'}"
+    with ProcessCluster(tmp_path, program()) as cluster:
+        leader, others = cluster.leader(), cluster.followers()
+        with others[0].connect() as client:
+            client.within(TIMEOUT).call(Tracker.remind, name, 0.5)
+        assert leader.process.wait() == 3
+
+        (tmp_path / "fix").touch()
+        warning = f"node {leader.id} was lost while it ran on_alarm for the alarm 'crash"
+        eventually("the log names the alarm", lambda: any(warning in node.process.text() for node in others))
+        leader.start()
+        eventually("the retry", lambda: fired(leader) == {name: 1})
 
 
 @pytest.mark.deep
