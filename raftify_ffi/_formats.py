@@ -98,6 +98,8 @@ STRICT_DURATION_FORMAT: Final = 3
 NAN_ALARM_FORMAT: Final = 9
 #: A new leader reports the time immediately.
 EARLY_TIME_REPORT_FORMAT: Final = 2
+#: The error for a date in place of an alarm's duration says what to pass.
+ALARM_DATE_FORMAT: Final = 10
 #: A datastore records the attempts and the failures of its alarm handlers.
 ALARM_ATTEMPT_FORMAT: Final = 10
 

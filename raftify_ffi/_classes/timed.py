@@ -10,7 +10,7 @@ import copy
 import functools
 import math
 from collections.abc import Callable, Iterable, Iterator, Sized
-from datetime import timedelta
+from datetime import date, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Protocol
 
@@ -21,7 +21,7 @@ from .._capacity.ledger import Account, text_size
 from .._context.moment import RUNNING
 from .._context.restored_fields import lost_in
 from .._ffi.durations import DURATION_FORMS, Duration, to_seconds
-from .._formats import ALARM_DURATION_FORMAT, NAN_ALARM_FORMAT, STRICT_DURATION_FORMAT
+from .._formats import ALARM_DATE_FORMAT, ALARM_DURATION_FORMAT, NAN_ALARM_FORMAT, STRICT_DURATION_FORMAT
 from .._tables.byte_table import ByteTable
 from .._tables.keys import decode_float, decode_text, encode_float, encode_text
 from .definition.format_markers import Derived, Removed, internal_from
@@ -93,12 +93,17 @@ class Alarms(Replicated):
 
     def set(self, name: str, seconds: Duration) -> None:
         """Sets an alarm to fire once after `seconds`. Replaces any alarm of the same name."""
-        self._reject_nan(name, seconds)
+        self._check_duration(name, seconds)
         self._set(name, seconds)
 
-    def _reject_nan(self, name: str, seconds: Duration) -> None:
+    def _check_duration(self, name: str, seconds: Duration) -> None:
         if seconds != seconds and self.raft._running_format() >= NAN_ALARM_FORMAT:
             raise ValueError(f"nan is not a valid duration for the alarm {name!r}; use {DURATION_FORMS}")
+        if isinstance(seconds, date) and self.raft._running_format() >= ALARM_DATE_FORMAT:
+            raise TypeError(
+                f"the alarm {name!r} takes a duration, not a date; pass the time until then, as in "
+                "`when.timestamp() - self.raft.now`"
+            )
 
     def _set(self, name: str, seconds: Duration) -> None:
         """Takes nan as no delay. The kit uses this after it has changed its state, so that nothing is left without expiry."""
@@ -142,7 +147,7 @@ class Alarms(Replicated):
         for a handler that checks the time and sets the alarm again if necessary, such as for a date or a fixed
         interval.
         """
-        self._reject_nan(name, seconds)
+        self._check_duration(name, seconds)
         self._set_early(name, seconds)
 
     def _set_early(self, name: str, seconds: Duration) -> None:

@@ -90,9 +90,13 @@ class Datastore(Replicated, atomic=True):
 
         def __setattr__(self, name, value):
             _check_writable(self, name)
-            if RUNNING.moment is None and name in layout_of(type(self)).outboxes:
-                return  # the constructor of a dataclass assigns every default
-            set_declared(self, name, value)
+            if name not in layout_of(type(self)).outboxes:
+                set_declared(self, name, value)
+            elif RUNNING.moment is not None:  # otherwise the constructor of a dataclass is assigning every default
+                raise AttributeError(
+                    f"{type(self).__name__}.{name} is an Outbox, so it cannot be assigned; add a job with "
+                    f"`self.{name}.put(…)`, or remove jobs through the kit's queue"
+                )
 
         def __delattr__(self, name):
             _check_writable(self, name)

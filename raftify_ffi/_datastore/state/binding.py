@@ -267,7 +267,7 @@ class _GuardedAlarms:
         self._add(CancelAlarm(checked_alarm_name(name)))
 
     def _seconds(self, name: str, duration: Duration) -> float:
-        self._alarms._reject_nan(name, duration)
+        self._alarms._check_duration(name, duration)
         return self._alarms._seconds(duration)
 
     def _add(self, change: AlarmChange) -> None:

@@ -203,6 +203,11 @@ def decode_if_zoned(data: Any, *, is_trusted: bool = True) -> Any:
     return plain if times else None
 
 
+def extension_as_text(code: int, contents: memoryview) -> str:
+    """An `ext_hook` for a reader without types. It returns ISO 8601, with the zone's UTC offset."""
+    return _from_extension(code, contents, is_trusted=False).isoformat()
+
+
 def without_zones(data: Any) -> Any:
     """Returns data from a caller with UTC offsets in place of its extensions."""
     plain = decode_if_zoned(data, is_trusted=False)

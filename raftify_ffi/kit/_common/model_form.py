@@ -30,9 +30,7 @@ class ModelForm:
         kind = analyze_type(with_any_as_json(annotation))
         self.info = kind.info
         self.from_plain = builtins_converter(kind.info, BINARY_TYPES)
-        self.to_plain = functools.partial(
-            msgspec.to_builtins, builtin_types=BINARY_TYPES, str_keys=True, enc_hook=self._replace
-        )
+        self.to_plain = functools.partial(msgspec.to_builtins, str_keys=True, enc_hook=self._replace)
         self._objects = kind.models if isinstance(kind.models, StoredObjects) else StoredObjects()
 
         #: By class and field: the defaults that their types cannot hold, such as the 0 of `price: Decimal = 0`.

@@ -5,11 +5,13 @@ read it, and a type can gain optional fields while older values remain. A writer
 not declare (`unknown_fields.py`).
 """
 
+import copy
 import functools
 import reprlib
 from collections.abc import Iterable
+from datetime import datetime, time
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import msgspec
 import msgspec.inspect
@@ -17,13 +19,15 @@ import msgspec.inspect
 from ..._errors import InvalidArgument, Refused
 from ..._util.models import MODEL_KEY, generic_origin, is_model, model_tag
 from ..._values.codec.compare import field_names, identical, loss
+from ..._values.codec.validation import contents
+from ..._values.codec.zones import EXACT_TIMES, decode_if_zoned
 from ..._values.constraints.check import ConstraintCheck
-from ..._values.types.type_info import reject_crashing_unions
+from ..._values.types.type_info import all_types, reject_crashing_unions
 from .declared_fields import encode_fields
 from .errors import WrongType
 from .model_form import ModelForm
 from .unknown_fields import FieldWouldBeLost, has_records, has_unknown_fields, with_sorted_sets, with_unknown_fields
-from .values import BINARY_TYPES, value_of, written
+from .values import BINARY_TYPES, value_of, written, written_with_zones
 
 #: By the class that a value is read back as: the classes that it may be written as. Type checkers accept these for
 #: `float`, `bytes`, `Sequence` and `AbstractSet`.
@@ -33,6 +37,7 @@ _ACCEPTED_CLASSES: Final[dict[type, tuple[type, ...]]] = {
     list: (list, tuple),
     set: (set, frozenset),
 }
+_TIME_TYPES: Final = (msgspec.inspect.DateTimeType, msgspec.inspect.TimeType)
 #: A type that has these values has no bounds, step or list of allowed values.
 _SAMPLE_INTEGERS: Final = (-(1 << 63), 1, (1 << 64) - 1)
 _CONVERSION_ERRORS: Final = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
@@ -45,6 +50,10 @@ class ValueCodec[V = Any]:
     has_records = False
     #: The encoded `DeclaredFields`, if they can describe those records.
     declared_fields: bytes | None = None
+
+    def for_outbox(self) -> Self:
+        """Returns a codec that writes like a datastore's rows: it keeps time zones, and checks every constraint."""
+        return self
 
     def check_integers(self, where: str) -> None:
         """Raises `InvalidArgument` unless every integer is a valid value. The cluster does not know the type, so it
@@ -74,6 +83,15 @@ class _TypedCodec[V = Any](ValueCodec[V]):
         self._type = info
         self.has_records = has_records(self._type)
         self.declared_fields = encode_fields(self._type)
+        self._has_times = any(isinstance(one, _TIME_TYPES) for one in all_types(info))
+        self._keeps_zones = False
+        self._constraints: ConstraintCheck | None = None
+
+    def for_outbox(self) -> Self:
+        codec = copy.copy(self)
+        codec._keeps_zones = self._has_times
+        codec._constraints = ConstraintCheck.of("value", self._annotation)
+        return codec
 
     def check_integers(self, where: str) -> None:
         try:
@@ -87,9 +105,11 @@ class _TypedCodec[V = Any](ValueCodec[V]):
 
     def encode(self, where: str, value: V) -> bytes:
         try:
-            plain = self._to_plain(value)
-            data = written(where, bytes(plain) if type(plain) is bytearray else plain)
+            zoned_times = _count_zoned_times(value) if self._keeps_zones else 0
+            data = self._write_zoned(where, value) if zoned_times else self._write(where, value)
             decoded = self._convert(data)
+            if zoned_times and _count_zoned_times(decoded) < zoned_times:
+                raise TypeError("a time that is the key of a dict would lose its zone; convert it to UTC")
             if not identical(value, decoded):
                 _check_classes(value, decoded)
                 if lost := loss(value, decoded):
@@ -98,7 +118,17 @@ class _TypedCodec[V = Any](ValueCodec[V]):
             raise
         except _CONVERSION_ERRORS as error:
             raise InvalidArgument(f"{where}: {reprlib.repr(value)} is not a valid {self._name}: {error}") from None
+
+        if self._constraints is not None and (problem := self._constraints.problem(value)):
+            raise InvalidArgument(f"{where}: the value is not a valid {self._name}: {problem}")
         return data
+
+    def _write(self, where: str, value: V) -> bytes:
+        plain = self._to_plain(value, BINARY_TYPES)
+        return written(where, bytes(plain) if type(plain) is bytearray else plain)
+
+    def _write_zoned(self, where: str, value: V) -> bytes:
+        return written_with_zones(where, self._to_plain(value, (*BINARY_TYPES, datetime, time)))
 
     def encode_canonical(self, where: str, value: V) -> bytes:
         return written(where, with_sorted_sets(self._type, value_of(self.encode(where, value))))
@@ -126,11 +156,15 @@ class _TypedCodec[V = Any](ValueCodec[V]):
                 "type, then correct or delete it"
             ) from None
 
-    def _to_plain(self, value: V) -> Any:
-        return msgspec.to_builtins(value, builtin_types=BINARY_TYPES, str_keys=True)
-
     def _convert(self, data: bytes) -> V:
-        value: V = msgspec.convert(value_of(data), self._annotation, builtin_types=BINARY_TYPES, str_keys=True)
+        zoned = decode_if_zoned(data, is_trusted=False) if self._has_times else None
+        return self._from_plain(value_of(data) if zoned is None else zoned)
+
+    def _to_plain(self, value: V, builtin_types: tuple[type, ...]) -> Any:
+        return msgspec.to_builtins(value, builtin_types=builtin_types, str_keys=True)
+
+    def _from_plain(self, plain: Any) -> V:
+        value: V = msgspec.convert(plain, self._annotation, builtin_types=BINARY_TYPES, str_keys=True)
         return value
 
 
@@ -142,18 +176,17 @@ class _ModelCodec[V = Any](_TypedCodec[V]):
         super().__init__(annotation, self._form.info)
         self._constraints = ConstraintCheck.of("value", annotation)
 
-    def encode(self, where: str, value: V) -> bytes:
-        data = super().encode(where, value)
-        if self._constraints is not None and (problem := self._constraints.problem(value)):
-            raise InvalidArgument(f"{where}: the value is not a valid {self._name}: {problem}")
-        return data
+    def _to_plain(self, value: V, builtin_types: tuple[type, ...]) -> Any:
+        return self._form.to_plain(value, builtin_types=builtin_types)
 
-    def _to_plain(self, value: V) -> Any:
-        return self._form.to_plain(value)
-
-    def _convert(self, data: bytes) -> V:
-        value: V = self._form.from_plain(value_of(data))
+    def _from_plain(self, plain: Any) -> V:
+        value: V = self._form.from_plain(plain)
         return value
+
+
+def _count_zoned_times(value: Any) -> int:
+    """Counts the times that text with a UTC offset would change."""
+    return sum(sum(map(EXACT_TIMES.applies_to, found)) for kind, found in contents(value) if kind in (datetime, time))
 
 
 def _fits(annotation: Any, value: Any) -> bool:

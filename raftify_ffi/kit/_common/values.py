@@ -15,9 +15,11 @@ from msgspec import Meta, msgpack
 from ..._errors import InvalidArgument
 from ..._ffi.durations import DURATION_FORMS, to_seconds
 from ..._model.sizes import SIZE_FORMS, to_bytes
+from ..._util.canonical import encode, ordered
 from ..._util.large_values import safe_encode
 from ..._util.models import is_model
 from ..._values.codec.validation import contents
+from ..._values.codec.zones import EXACT_TIMES, extension_as_text
 
 #: The longest TTL, lease or delay.
 MAX_DURATION_S: Final = 1e9
@@ -26,7 +28,7 @@ Seconds = Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
 BINARY_TYPES: Final = (bytes, bytearray)
 
 _encode: Final = safe_encode(msgpack.Encoder())
-_decode: Final = msgpack.Decoder().decode
+_decode: Final = msgpack.Decoder(ext_hook=extension_as_text).decode
 _PLAIN_TYPES: Final = frozenset((str, int, bytes, bool, type(None)))
 _ALLOWED_TYPES: Final = _PLAIN_TYPES | {float, list, tuple, dict}
 #: The first bytes of MessagePack's integers and floats, and their greatest length.
@@ -44,6 +46,13 @@ def written(where: str, value: object) -> bytes:
         hint = f"; pass {type(value).__name__} as the type of the handle" if is_model(type(value)) else ""
         raise InvalidArgument(f"{where}: value must be JSON-serializable or bytes: {error}{hint}") from None
     return data
+
+
+def written_with_zones(where: str, value: object) -> bytes:
+    """Like `written`, for a value that may also contain times. They are stored as text, unless that would change them."""
+    written(where, ordered(value, times=str))
+    replace: Any = EXACT_TIMES.replace
+    return encode(ordered(value, times=lambda one: replace(one) or msgspec.to_builtins(one)))
 
 
 def _check(value: object) -> None:

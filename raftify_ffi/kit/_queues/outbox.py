@@ -72,7 +72,7 @@ class Outbox[V = Any](OutboxField):
         outbox = cls(class_value._queue if isinstance(class_value, Outbox) else where.rpartition(".")[2])
         outbox._where = where
         try:
-            outbox._codec = value_codec(where, value_type)
+            outbox._codec = value_codec(where, value_type).for_outbox()
         except InvalidArgument as error:
             raise TypeError(str(error)) from None
         return outbox

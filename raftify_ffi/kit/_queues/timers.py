@@ -54,7 +54,8 @@ _RESULT_ENCODINGS: Final = 2
 _LAST_DATE: Final = 253402300799
 #: Seconds since 1970.
 Date = Annotated[float, Meta(ge=0, le=_LAST_DATE)]
-Attempts = Annotated[int, Meta(ge=1, le=1_000_000)]
+MAX_ATTEMPTS: Final = 1_000_000
+Attempts = Annotated[int, Meta(ge=1, le=MAX_ATTEMPTS)]
 #: The number of items in one page of a listing.
 MAX_PAGE_ITEMS: Final = 1000
 PageSize = Annotated[int, Meta(ge=1, le=MAX_PAGE_ITEMS)]

@@ -1,9 +1,8 @@
 """Calls the kit of a `Pair`'s datastore."""
 
-from msgspec import msgpack
-
 from raftify_ffi._calls.calls import Path, beginning_of
 from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi.kit._common.values import value_of
 
 
 def kit_call(part, method, *arguments):
@@ -22,4 +21,4 @@ def stored_jobs(machine, queue):
         return []
     states = ("waiting", "delayed", "taken", "dead")
     jobs = [job for state in states for job in kit.state.queues.job_page(queue, state, 0, 1000)[0]]
-    return [msgpack.decode(job.data) for job in sorted(jobs)]
+    return [value_of(job.data) for job in sorted(jobs)]

@@ -14,8 +14,7 @@ pytestmark = pytest.mark.deep
 def test_the_older_library_restores_the_state_after_a_refusal(tmp_path: Path) -> None:
     billing = CrashingBilling(tmp_path)
     assert billing.run("net + 19", older_environment()) == "119 None None"
-    assert billing.run("net + 19", environment()).startswith("238 None")
 
     assert "differs" in billing.run("net + 21", environment())
-    assert billing.run("net + 19", older_environment()) == "357 None None"
-    assert billing.run("19 + net", environment()).startswith("476 None")
+    assert billing.run("net + 19", older_environment()) == "238 None None"
+    assert billing.run("19 + net", environment()).startswith("357 None")

@@ -2,11 +2,12 @@
 
 import math
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 
 from raftify_ffi import Timed, command
-from raftify_ffi._formats import NAN_ALARM_FORMAT
+from raftify_ffi._formats import ALARM_DATE_FORMAT, NAN_ALARM_FORMAT
 from support.kit.clock import later
 from support.replicated.replica import Replica
 
@@ -48,6 +49,17 @@ def test_an_older_entry_with_nan_still_sets_its_alarm(cls: type[Bell], is_early:
     replica.call(cls.arm, math.nan, is_early)
     replica.state.alarms.pass_time(1, 0.0, replica.machine.index)
     assert replica.state.alarms.ringing() == "bell"
+
+
+def test_the_error_for_a_date_says_what_to_pass_unless_the_entry_is_older() -> None:
+    class DatedBell(Bell):
+        @command
+        def arm_at(self, when: datetime) -> None:
+            self.alarms.set_early("bell", when)
+
+    for format, text in ((ALARM_DATE_FORMAT, "takes a duration, not a date"), (ALARM_DATE_FORMAT - 1, r"float\(\)")):
+        with pytest.raises(TypeError, match=text):
+            Replica(DatedBell, format=format).call(DatedBell.arm_at, datetime(2040, 1, 1, tzinfo=UTC))
 
 
 def test_a_thread_of_a_command_treats_nan_as_the_entry_does() -> None:

@@ -2,11 +2,12 @@
 
 import copy
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import pytest
-from pydantic import HttpUrl
+from pydantic import BaseModel, HttpUrl, PositiveInt
 
 from raftify_ffi import (
     ApplyError,
@@ -93,6 +94,12 @@ def test_an_invalid_job_rejects_its_command(arguments):
     assert (len(pair.state.orders), pair.follower.kit.loaded) == (0, None)
 
 
+@pytest.mark.parametrize("option", ["attempts=0", "attempts=2.5", "priority='high'"])
+def test_the_error_names_an_invalid_option(option):
+    with pytest.raises(InvalidArgument, match=rf"put\({option}\): .*an integer"):
+        Shop().run(f"self.mails.put(Mail('a'), {option})")
+
+
 @pytest.mark.parametrize(
     "options",
     [
@@ -124,7 +131,7 @@ def test_only_a_command_can_put_a_job():
             put()
     with pytest.raises(TypeError, match=r"the query Shop.put_in_query changed Shop.mails"):
         shop.run("self.put_in_query()")
-    with pytest.raises(AttributeError, match="mails"):
+    with pytest.raises(AttributeError, match=r"mails is an Outbox.*self.mails.put"):
         shop.run("self.mails = None")
 
 
@@ -245,6 +252,62 @@ def test_a_job_can_have_the_types_of_a_row():
     files = Files()
     files.add(upload := Upload(Path("a.txt"), HttpUrl("https://example.com/a")))
     assert [job.value for job in jobs_of(files, Files.uploads)] == [upload]
+
+
+def sender_of(job_type):
+    class Sender(Datastore):
+        jobs: Outbox[job_type]
+
+        @command
+        def send(self, job: job_type) -> None:
+            self.jobs.put(job)
+
+    return Sender
+
+
+@pytest.mark.parametrize(
+    "record", [dataclass, lambda cls: type(cls.__name__, (BaseModel,), {"__annotations__": cls.__annotations__})]
+)
+def test_a_job_keeps_its_time_zones(record):
+    @record
+    class Meeting:
+        starts: list[datetime]
+        daily: time
+        rooms: dict[datetime, str]
+
+    paris = ZoneInfo("Europe/Paris")
+    repeated, summer = datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=paris), datetime(2027, 7, 1, tzinfo=paris)
+    meeting = Meeting(starts=[repeated, DATE, datetime(2027, 1, 1)], daily=time(9, tzinfo=paris), rooms={DATE: "a"})
+
+    sender = sender_of(Meeting)()
+    sender.send(meeting)
+    assert [repr(job.value) for job in jobs_of(sender, sender.jobs)] == [repr(meeting)]
+
+    meeting.rooms[summer] = "b"
+    with pytest.raises(InvalidArgument, match="key of a dict would lose its zone"):
+        sender.send(meeting)
+
+
+def test_a_reader_without_the_type_gets_the_offset_of_a_zoned_time():
+    pair = Pair(sender := sender_of(datetime))
+    pair.call(sender.send, datetime(2027, 7, 1, tzinfo=ZoneInfo("Europe/Paris")))
+    assert stored_jobs(pair.follower, "jobs") == ["2027-07-01T00:00:00+02:00"]
+
+
+def test_the_constraints_of_a_job_hold_in_any_record():
+    @dataclass
+    class Refund:
+        cents: PositiveInt
+
+    class Till(Datastore):
+        refunds: Outbox[Refund]
+
+        @command
+        def refund(self, cents: int) -> None:
+            self.refunds.put(Refund(cents))
+
+    with pytest.raises(InvalidArgument, match=r"cents.*greater than 0"):
+        Till().refund(-5)
 
 
 async def test_the_type_of_the_jobs_follows_the_rules_of_a_table():

@@ -159,7 +159,7 @@ async def test_the_backoff_of_a_job_with_many_attempts_is_capped(cluster, shared
         (lambda shared: shared.timers.every("busy", 1e-9, queue="jobs"), "at least 0.01 seconds"),
         (lambda shared: shared.limiter("mail", 1e-300).allows(), "between 1e-12 and 1,000,000 per second"),
         (lambda shared: shared.limiter("mail", float("nan")).allows(), "between 1e-12 and 1,000,000 per second"),
-        (lambda shared: shared.queue("mail").put(1, attempts=10**7), "<= 1000000"),
+        (lambda shared: shared.queue("mail").put(1, attempts=10**7), "from 1 to 1,000,000"),
         (lambda shared: shared.queue("mail").put(1, priority=2**64), "priority"),
         (lambda shared: shared.queue("mail").take(lease=1e10), "at most 1,000,000,000"),
         (lambda shared: shared.lock("report", ttl=float("inf")), "at most 1,000,000,000"),
