@@ -181,6 +181,7 @@ lazy from ._tables.index_view import IndexView
 lazy from ._tables.typed import Table
 lazy from ._values.types.json_type import Json
 lazy from ._values.types.since import Since
+lazy from ._values.types.stored_as import StoredAs
 lazy from .cli import cli_main
 lazy from .compat import AbstractLogEntry, AbstractStateMachine
 lazy from .kit._queues.outbox import Outbox
@@ -312,6 +313,7 @@ __all__ = [
     "StatesDiffer",
     "Status",
     "StorageError",
+    "StoredAs",
     "Table",
     "Timed",
     "TlsConfig",

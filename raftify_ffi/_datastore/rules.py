@@ -1,5 +1,6 @@
 """The rules for the definition of a datastore, and for its callers. Clients load this, so it imports no machine."""
 
+import dataclasses
 import typing
 from typing import Any
 
@@ -34,7 +35,6 @@ from .state.schema import schema_of
 
 class DatastoreRules(ClassRules):
     kind = ClassKind.DATASTORE
-    table_type = RowType
     migration_changes = TracedChanges
     converts_calls = True
     checked_constraints = Scope.ALL
@@ -52,16 +52,24 @@ class DatastoreRules(ClassRules):
     def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
         return across_releases(declared, method)
 
+    def new_table_type(self, where: str, stored_name: str, annotation: Any) -> TableType:
+        table = RowType(where, annotation)
+        table.stored_name = stored_name
+        return table
+
     def add_indexes(self, table: TableType, indexes: list[Index]) -> None:
         assert isinstance(table, RowType)
         reject_indexes_in_records(table.where, table.row.info)
         table.set_indexes(with_unique_fields(table.row.info, indexes))
 
-    def add_outbox(self, cls: type[Any], field: str, annotation: Any) -> Kind:
+    def add_outbox(self, cls: type[Any], field: str, stored_name: str, annotation: Any) -> Kind:
         where, outbox = f"{cls.__name__}.{field}", outbox_class(annotation)
         assert outbox is not None
         (value_type,) = typing.get_args(annotation) or (Any,)
-        setattr(cls, field, outbox.declare(where, value_type, self.class_value(cls, field)))
+        class_value = self.class_value(cls, field)
+        if class_value is dataclasses.MISSING:
+            class_value = outbox(stored_name)
+        setattr(cls, field, outbox.declare(where, value_type, class_value))
         return analyze_type_of(where, with_any_as_json(value_type))
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
@@ -110,8 +118,10 @@ class DatastoreRules(ClassRules):
 
     def may_have_been_edited(self, old: Interface, new: Interface) -> bool:
         """Additions and retired fields need only a restart once a version is active."""
-        old_names, missing = old.layout.attributes, carry_over_of(old, new).missing
-        has_only_additions = old_names <= new.layout.attributes and old_names.isdisjoint(missing)
+        plan = carry_over_of(old, new)
+        has_only_additions = len(plan.sources) == len(old.layout.attributes) and plan.sources.keys().isdisjoint(
+            plan.missing
+        )
         return has_only_additions or bool(new.cls.__raftify_retired__)
 
     def unset_field_text(self, old: Interface, new: Interface, field: str) -> str:
@@ -162,6 +172,12 @@ def _check_fields(kind: str, layout: Layout) -> None:
             raise TypeError(
                 f"{kind}.{name} is a part, which a datastore cannot have; move the fields of {part.cls.__name__} into "
                 f"{kind}, or store them as the rows of a Table"
+            )
+
+    for name, stored_name in layout.stored_names.items():
+        if not stored_name.isidentifier() or (name in layout.parts and stored_name != name):
+            raise TypeError(
+                f"{kind}.{name} cannot be stored as {stored_name!r}; pass StoredAs the attribute's old name"
             )
 
     for table in layout.tables.values():

@@ -12,6 +12,7 @@ from .._capacity.ledger import Account
 from .._context.moment import RUNNING, outside_transaction
 from .._formats import INACTIVE_ROW_FIELD_FORMAT
 from .._values.codec.coders import encoder
+from .._values.codec.renaming import Renaming
 from .._values.codec.row_codec import RowEncoder, row_decoder
 from .._values.codec.validation import contents
 from .._values.codec.zones import NAMED_ZONES, decode_with_zones
@@ -65,7 +66,7 @@ class TableType:
         self.has_times = self._value.times
         self.has_mutable_rows = not self._value.fixed
         self._encode = RowEncoder(self._value).encode
-        self._encode_unchecked = encoder(models=self._value.models)
+        self._encode_unchecked = Renaming(self._value.stored).writing(encoder(models=self._value.models))
         #: Values that were stored in an older class version lack the fields that were added since.
         self.decode = row_decoder(where, kind_at(self._value, 0))
         self._decode = self.decode
@@ -108,7 +109,7 @@ class TableType:
         try:
             data = self._encode(value) if drafts is None else self._encode_in_older_version(value, drafts)
         except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
-            raise TypeError(f"a value of {self.where} must be a valid {self._value.text}: {error}") from None
+            raise TypeError(f"a value of {self.where} must be a valid {self._value.declared_text}: {error}") from None
         return bytes(memoryview(data))  # the encoder leaves up to half as much spare capacity in its result
 
     def encode_decoded(self, value: Any, data: bytes) -> bytes:

@@ -16,6 +16,7 @@ from ..._tables.typed import Table
 from ..._values.codec.validation import contents
 from ..._values.stepwise import Convert, Steps, Stepwise, convert_entries, converted
 from ..._values.types.defaults import is_constant_factory
+from ..._values.types.stored_as import counterparts
 from ..._values.widening.converters import of_same_length, to_dict, unchanged, widening
 from .layout import Layout, Part, needs_no_arguments
 
@@ -30,17 +31,19 @@ class CarryOver:
         self._old = old
         self._new = new
         self._changes: type[Changes] = cls.__raftify_rules__.migration_changes
-        #: The attributes that get the old value of the same name, and those that get a default.
+        #: The attributes that get the old value of the same field, and those that get a default.
         self.carried: dict[str, Convert] = {}
         self.defaults: dict[str, Callable[[], Any]] = {}
         #: The attributes that only `upgrade` can set.
         self.missing: list[str] = []
+        #: The old attribute of each new one that has one.
+        self.sources = counterparts(*({name: one.stored_names[name] for name in one.attributes} for one in (old, new)))
 
-        takes_defaults = has_upgrade or old.attributes <= new.attributes
+        takes_defaults = has_upgrade or len(self.sources) == len(old.attributes)
         inactive = {name for name, added in new.added.items() if added.format > NEWEST_FORMAT}
         for name in sorted(new.attributes - inactive):
-            if name in old.attributes:
-                if convert := self._conversion(name, name):
+            if name in self.sources:
+                if convert := self._conversion(self.sources[name], name):
                     self.carried[name] = convert
                     continue
             elif (takes_defaults or name in new.marked) and (default := _default_of(cls, new, name)):
@@ -71,7 +74,7 @@ class CarryOver:
             attributes[name] = source()
         for name, convert in self.carried.items():
             try:
-                attributes[name] = yield from converted(convert, vars(old_state)[name])
+                attributes[name] = yield from converted(convert, vars(old_state)[self.sources[name]])
             except Exception as error:
                 if is_node_fault(error):
                     raise

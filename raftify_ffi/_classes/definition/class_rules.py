@@ -11,6 +11,7 @@ from ..._tables.field import TableType
 from ..._tables.index_markers import Index
 from ..._values.constraints.declared import Scope
 from ..._values.types.annotations import Kind
+from ..._values.types.renamed_types import renamed_field_in
 from .atomic_classes import check_atomic_fields
 from .datastore_hints import Benefit
 from .interface import Interface
@@ -42,7 +43,6 @@ class ClassRules:
     """The rules of `Replicated` itself. `_datastore/rules.py` overrides them."""
 
     kind: ClassVar[ClassKind] = ClassKind.DETERMINISTIC
-    table_type: ClassVar[type[TableType]] = TableType
     #: The transaction of `upgrade`.
     migration_changes: ClassVar[type[Changes]] = Changes
     #: Whether `method_signature` converts the calls and results of other releases. Callers then need not match the nodes.
@@ -62,7 +62,12 @@ class ClassRules:
 
     def method_signature(self, declared: Signature, method: Method[Any, Any, Any]) -> Signature:
         """Returns the signature to use for a method's calls."""
+        if declared.renamed:
+            raise _cannot_rename(declared.where, declared.renamed)
         return declared
+
+    def new_table_type(self, where: str, stored_name: str, annotation: Any) -> TableType:
+        return TableType(where, annotation)
 
     def add_indexes(self, table: TableType, indexes: list[Index]) -> None:
         """Called for each table. Raises `TypeError` if it cannot have these indexes."""
@@ -72,7 +77,7 @@ class ClassRules:
                 "keys are those values"
             )
 
-    def add_outbox(self, cls: type[Any], field: str, annotation: Any) -> Kind:
+    def add_outbox(self, cls: type[Any], field: str, stored_name: str, annotation: Any) -> Kind:
         """Gives the class its `Outbox`, and returns the type of the jobs. Raises `TypeError` if it cannot have one."""
         raise TypeError(
             f"{cls.__name__}.{field} is an Outbox, which only a Datastore can have; declare a field `queues: kit.Queues`, "
@@ -81,6 +86,12 @@ class ClassRules:
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         """Raises `TypeError` if the class cannot have these fields or markers."""
+        for name, stored_name in layout.stored_names.items():
+            where = f"{cls.__name__}.{name}"
+            if stored_name != name:
+                raise _cannot_rename(where, "it")
+            if (kind := layout.fields.get(name)) is not None and kind.stored is not kind.info:
+                raise _cannot_rename(where, renamed_field_in(kind.stored))
         if layout.atomic_since is not None:
             check_atomic_fields(cls, layout)
 
@@ -146,6 +157,13 @@ class ClassRules:
 
     def check_early_call(self, error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
         """Called when an older version has rejected a call's arguments. Raises `Refused` if the caller is not to blame."""
+
+
+def _cannot_rename(where: str, renamed: str) -> TypeError:
+    return TypeError(
+        f"{where}: {renamed} has StoredAs, which only a Datastore supports; remove the marker, and rename the field "
+        "with a migration: keep the old class, and pass it as `before=`"
+    )
 
 
 def rules_of(cls: type[Any]) -> ClassRules:

@@ -8,8 +8,9 @@ import msgspec
 
 from ..._formats import NEWEST_FORMAT
 from ..._values.codec.coders import encoder
+from ..._values.codec.renaming import Renaming
 from ..._values.types.additions import Default, strip
-from ..._values.types.annotations import Kind, kind_at
+from ..._values.types.annotations import kind_at
 from .interface import Interface
 from .layout import Layout, Part
 from .methods import Query
@@ -146,17 +147,18 @@ def _methods(commands: dict[str, Signature], queries: dict[str, Signature]) -> l
 
 
 def describe_method(name: str, kind: Literal["command", "query"], signature: Signature) -> MethodDescription:
-    parameters = [_describe_parameter(one, signature.kinds[one.name]) for one in signature.parameters.values()]
+    parameters = [_describe_parameter(one, signature) for one in signature.parameters.values()]
     note = msgspec.Raw(signature.note) if signature.note else msgspec.UNSET
     return MethodDescription(name, kind, parameters, signature.result_kind.text, note)
 
 
-def _describe_parameter(parameter: inspect.Parameter, kind: Kind) -> ParameterDescription:
+def _describe_parameter(parameter: inspect.Parameter, signature: Signature) -> ParameterDescription:
+    kind = signature.kinds[parameter.name]
     has_default = parameter.default is not parameter.empty
-    encode = encoder(models=kind.models)
+    encode = Renaming(kind.stored).writing(encoder(models=kind.models))
     added = [one.default for one in kind.additions if one not in kind.hidden]
     return ParameterDescription(
-        parameter.name,
+        signature.stored_names[parameter.name],
         kind.text,
         msgspec.Raw(strip(encode(parameter.default), kind.hidden)) if has_default else msgspec.UNSET,
         parameter.kind is inspect.Parameter.KEYWORD_ONLY,

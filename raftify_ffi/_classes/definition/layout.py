@@ -72,6 +72,8 @@ class Layout:
     atomic_since: int | None
     #: The type of the jobs of each `Outbox`.
     outboxes: dict[str, Kind]
+    #: The name under which each field, part and outbox is stored. Only `StoredAs` makes it differ from the attribute.
+    stored_names: dict[str, str]
     #: The names of an object's attributes, in every version.
     attributes: frozenset[str] = field(init=False)
 

@@ -8,10 +8,13 @@ from typing import Any, Self
 class OutboxField(ABC):
     """An attribute of the class, and not of its objects, because the kit stores the jobs."""
 
+    @abstractmethod
+    def __init__(self, queue: str) -> None: ...
+
     @classmethod
     @abstractmethod
     def declare(cls, where: str, value_type: Any, class_value: object) -> Self:
-        """Returns the outbox of one class. `class_value` is what its body or a base class assigns, if anything.
+        """Returns the outbox of one class. `class_value` names its queue, unless the class assigns something else.
 
         Raises `TypeError` if either is invalid.
         """

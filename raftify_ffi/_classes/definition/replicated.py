@@ -29,6 +29,7 @@ from ..._values.types.generics import Given, filled, home_of, open_parameters, t
 from ..._values.types.hints import enclosing_names, field_hints, method_hints
 from ..._values.types.resolving import resolved, without_alias
 from ..._values.types.since import Since
+from ..._values.types.stored_as import check_distinct, split_stored_name
 from ..._values.types.table_types import TableBacked
 from ..._values.types.type_info import all_types
 from .atomic_classes import first_atomic_version, is_alarms, takes_atomic_keyword
@@ -132,6 +133,11 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
         hints = method_hints(method.function, method.home or cls, cls.__raftify__.names)
         where = f"{cls.__name__}.{attribute}"
         hints = {name: _resolved(f"{where}: {name}", one, given) for name, one in hints.items()}
+        marked_names = {}
+        for name in hints.keys() - {"return"}:
+            hints[name], stored_name = split_stored_name(f"{where}: {name}", hints[name])
+            if stored_name is not None:
+                marked_names[name] = stored_name
         hints = {name: cls.__raftify_rules__.method_type(one) for name, one in hints.items()}
         if attribute == ALARM_HANDLER and _marks_alarm_handler(cls):  # a marker must not require annotations
             hints = (
@@ -144,6 +150,7 @@ def _signature_in(cls: type[Any], attribute: str, method: Method[Any, Any, Any])
                 cls.__raftify__.name,
                 method.function,
                 hints,
+                marked_names,
                 frees_space,
                 cls.__raftify_rules__.checked_constraints,
             )
@@ -173,6 +180,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
     derived: dict[str, Callable[[], Any]] = {}
     tables: dict[str, TableType] = {}
     outboxes: dict[str, Kind] = {}
+    stored_names: dict[str, str] = {}
     for field, annotation in hints.items():
         where = f"{cls.__name__}.{field}"
         if typing.get_origin(annotation) is ClassVar or annotation is ClassVar:
@@ -184,6 +192,8 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             )
         annotation, new = additions.split_marker(_resolved(where, annotation, given[home_of(cls, field)]))
         annotation, marker = additions.split_marker(annotation, (Added, Removed, Derived))
+        annotation, stored_name = split_stored_name(where, annotation)
+        stored_names[field] = stored_name or field
         if isinstance(marker, Derived):
             derived[field] = marker.default
             continue
@@ -194,7 +204,9 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         annotation, indexes = split_indexes(annotation)
         reject_misplaced_index(where, annotation)
         if outbox_class(without_alias(annotation)) is not None:
-            outboxes[field] = cls.__raftify_rules__.add_outbox(cls, field, without_alias(annotation))
+            outboxes[field] = cls.__raftify_rules__.add_outbox(
+                cls, field, stored_names[field], without_alias(annotation)
+            )
             continue
         if (part := _part(where, field, annotation)) is not None:
             if field in removed:
@@ -207,7 +219,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
                 annotation = without_alias(annotation)
                 has_any = functools.partial(are_rejected_only_for_any, typing.get_args(annotation)[1:])
                 with _hinting(cls, Benefit.ANY_TYPE, has_any):
-                    tables[field] = cls.__raftify_rules__.table_type(where, annotation)
+                    tables[field] = cls.__raftify_rules__.new_table_type(where, stored_names[field], annotation)
                 with _hinting(cls, Benefit.INDEXES):
                     cls.__raftify_rules__.add_indexes(tables[field], indexes)
                 annotation = tables[field].as_dict
@@ -223,6 +235,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
             else:
                 default = _default_of(cls, field, new.version, fields[field]) if part is None else _new_part(part)
             marked[field] = Marked(new.version, default)
+    check_distinct(cls.__name__, stored_names.items())
     if tables:
         declared_fields_only(cls)
     commands: dict[str, Signature] = {}
@@ -254,7 +267,7 @@ def _look_into(cls: type[Any], names: dict[str, Any]) -> Layout:
         marks[atomic_since] = f"`atomic=` of {cls.__name__}"
     layout = Layout(
         fields, parts, commands, since, added, formats, marked, marks, removed, derived, tables, initial, changes, hooks,
-        _marks_alarm_handler(cls), atomic_since, outboxes,
+        _marks_alarm_handler(cls), atomic_since, outboxes, stored_names,
     )  # fmt: skip
     cls.__raftify_rules__.check_layout(cls, layout)
     return layout

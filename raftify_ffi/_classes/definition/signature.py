@@ -18,6 +18,7 @@ from ..._util import introspect
 from ..._util.blame import blame
 from ..._util.large_values import SMALL_SIZE, check_room
 from ..._values.codec.coders import decoder, encoder
+from ..._values.codec.complete import CompletenessCheck
 from ..._values.codec.result_encoder import ResultEncoder
 from ..._values.codec.value_codec import Codec
 from ..._values.codec.zoned_decoder import result_decoder
@@ -25,10 +26,13 @@ from ..._values.codec.zones import without_zones
 from ..._values.constraints.declared import Scope
 from ..._values.types.added_values import AddedValue, find_value
 from ..._values.types.additions import Addition, Default, NotDefault, added, fill, split_marker, strip
-from ..._values.types.annotations import Kind, OlderKinds, analyze_type
+from ..._values.types.annotations import Kind, OlderKinds, analyze_type, since_beside_stored_as
+from ..._values.types.renamed_types import renamed_field_in
+from ..._values.types.stored_as import check_distinct
 from .arguments import Arguments
 from .checked_arguments import BEFORE_LOG, CheckedArguments, arguments_for
 from .query_check import QueryCheck
+from .renamed_arguments import with_stored_names
 from .zoned_calls import marked, plain_arguments, unmarked
 
 _encode: Final = msgpack.Encoder().encode
@@ -64,6 +68,8 @@ class Signature:
     #: The parameters and their type information, by name.
     parameters: Mapping[str, inspect.Parameter]
     kinds: Mapping[str, Kind]
+    #: The name under which each argument is sent.
+    stored_names: Mapping[str, str]
     result_kind: Kind
     #: Decodes a result.
     result: Callable[[Any], Any]
@@ -93,10 +99,11 @@ class Signature:
         class_name: str,
         function: Callable[..., Any],
         hints: Mapping[str, Any],
+        marked_names: Mapping[str, str],
         frees_space: bool | Callable[..., object],
         scope: Scope,
     ) -> Signature:
-        """Inspects a method. Raises `TypeError` if it cannot be called remotely."""
+        """Inspects a method. Raises `TypeError` if it cannot be called remotely. `marked_names` come from `StoredAs`."""
         signature = introspect.signature(function)
         _, *parameters = signature.parameters.values()
         _check_method(where, function, parameters, hints)
@@ -125,26 +132,39 @@ class Signature:
             arguments = arguments_for(signature, kinds, scope)
         except TypeError as error:
             raise TypeError(f"{where}: {error}") from None
-        result_codec = Codec(result)
-        return cls(
+
+        stored_names = {name: marked_names.get(name, name) for name in kinds}
+        check_distinct(where, stored_names.items())
+        declared = cls(
             where=where,
             class_name=class_name,
             function=function,
             frees_space=frees_space,
             parameters=frozendict({one.name: one for one in parameters}),
             kinds=frozendict(kinds),
+            stored_names=frozendict(stored_names),
             result_kind=result,
-            result=result_decoder(result, result_codec),
-            is_complete_result=result_codec.is_complete,
+            result=result_decoder(result, Codec(result)),
+            is_complete_result=CompletenessCheck(result.stored).is_complete,
             additions=tuple(sorted(additions, key=lambda one: one.version)),
             added_values=tuple(sorted(values, key=lambda one: -one.version)),
             marks=frozenset([*result.marks, *(one.version for one in additions), *(one.version for one in values)]),
-            _arguments=arguments,
+            _arguments=with_stored_names(arguments, kinds, stored_names),
             _answer=ResultEncoder(result).encode,
             _answer_with_zones=ResultEncoder(result, keeps_zones=True).encode if result.times else None,
             _may_return_none=type(None) in result.exact,
             _query_check=QueryCheck(where),
         )
+        if additions and (renamed := declared.renamed):
+            raise since_beside_stored_as(renamed)
+        return declared
+
+    @property
+    def renamed(self) -> str:
+        """The name of an argument or a record's field that has `StoredAs`, or `""`."""
+        arguments = [f"{self.where}({name})" for name, stored in self.stored_names.items() if stored != name]
+        kinds = [kind for kind in (*self.kinds.values(), self.result_kind) if kind.stored is not kind.info]
+        return next(iter(arguments + [renamed_field_in(kind.stored) for kind in kinds]), "")
 
     @property
     def declared(self) -> Signature:
@@ -154,7 +174,8 @@ class Signature:
     @property
     def text(self) -> str:
         """The signature as text, which nodes compare. Arguments are sent by name, so their order does not matter."""
-        return f"({', '.join(sorted(self._typed_names()))}) -> {self.result_kind.text}"
+        arguments = sorted(f"{self.stored_names[name]}: {kind.text}" for name, kind in self.kinds.items())
+        return f"({', '.join(arguments)}) -> {self.result_kind.text}"
 
     @property
     def note(self) -> bytes:
@@ -164,10 +185,8 @@ class Signature:
     @property
     def _shown(self) -> str:
         """The method as shown in messages."""
-        return f"{self.where}({', '.join(self._typed_names())}) -> {self.result_kind.text}"
-
-    def _typed_names(self) -> list[str]:
-        return [f"{name}: {kind.text}" for name, kind in self.kinds.items()]
+        arguments = (f"{name}: {kind.declared_text}" for name, kind in self.kinds.items())
+        return f"{self.where}({', '.join(arguments)}) -> {self.result_kind.declared_text}"
 
     # ---- versions ----------------------------------------------------------------------------------------------------
 

@@ -162,7 +162,7 @@ def _problem_of_value(shape: Shape, value: Any, format: int) -> str:
             changed = difference(value, restored if zoned is None else codec.restore(zoned))
         codec.reject_hidden_values(data)
     except _CODEC_ERRORS as error:
-        return f"holds a value that is not a valid {kind.text}: {error}"
+        return f"holds a value that is not a valid {kind.declared_text}: {error}"
     finally:
         RUNNING.drafts = drafts
     return changed and f"holds {changed}"

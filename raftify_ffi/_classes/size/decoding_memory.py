@@ -72,7 +72,7 @@ def decoding_memory(signature: Signature, arguments: bytes | msgspec.Raw, has_se
 def value_meter(kind: Kind) -> Callable[[bytes], int]:
     """Returns a function like `decoding_memory`, for one value of this type."""
     layout = _Layout()
-    _add_type(layout, kind.info)
+    _add_type(layout, kind.stored)
     return lambda data: _Reader(data, kind.sets).read(layout)
 
 
@@ -84,7 +84,7 @@ def _has_records(info: seen.Type) -> bool:
 def _layout_of(signature: Signature) -> _Layout:
     layout = _Layout()
     for name, kind in signature.kinds.items():
-        _add_field(layout, name.encode(), kind.info)
+        _add_field(layout, signature.stored_names[name].encode(), kind.stored)
     return layout
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from ..._values.types.added_values import types_within
 from ..._values.types.additions import steps_to_fields
+from ..._values.types.renamed_types import as_stored
 from ..._values.types.type_info import type_info
 from ..definition.signature import Signature
 
@@ -28,7 +29,7 @@ def unchecked_fields(signature: Signature) -> frozenset[str]:
 def _fields(signature: Signature) -> Iterator[tuple[str, bool]]:
     if not signature.result_kind.classes:
         return
-    for kind, path, _ in types_within(type_info(signature.result_kind.annotation)):
+    for kind, path, _ in types_within(as_stored(type_info(signature.result_kind.annotation))):
         if not hasattr(kind, "fields") or (typing.get_origin(kind.cls) or kind.cls).__module__.startswith(
             "raftify_ffi."
         ):

@@ -12,6 +12,7 @@ from msgspec import inspect as seen
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._values.types.added_values import selected, types_within
 from ..._values.types.additions import Path
+from ..._values.types.renamed_types import as_stored
 from ..._values.types.type_info import ModelType, type_info
 from ..._values.widening.converters import widening
 from ..definition.interface import Interface
@@ -94,13 +95,13 @@ def check_no_defaults(signature: Signature, answer: bytes, *, is_outdated: bool)
 @functools.lru_cache(maxsize=1024)
 def _records_with_defaults(signature: Signature) -> list[_Record]:
     records = []
-    for kind, path, _ in types_within(type_info(signature.result_kind.annotation)):
+    for kind, path, _ in types_within(as_stored(type_info(signature.result_kind.annotation))):
         if not isinstance(kind, (seen.DataclassType, seen.StructType)):
             continue
         cls = typing.get_origin(kind.cls) or kind.cls
         expected = {field.encode_name for field in kind.fields if _has_default(field)}
         if dataclasses.is_dataclass(cls):  # msgspec may omit these
-            expected -= {field.name for field in dataclasses.fields(cls) if not field.init}
+            expected -= {one.encode_name for one in kind.fields if not cls.__dataclass_fields__[one.name].init}
         keys = {getattr(kind, "tag_field", None) or "", *(field.encode_name for field in kind.fields)}
         if isinstance(kind, ModelType):
             keys |= {UNSET_KEY, MODEL_KEY}

@@ -67,7 +67,7 @@ class DatastoreSource:
             return {}
 
         return {
-            fields: _Index(entries, [declared.indexes.type_of(one) for one in fields])
+            declared.indexes.stored_names(fields): _Index(entries, [declared.indexes.type_of(one) for one in fields])
             for fields, entries in rows.observer.by_fields.items()
         }
 

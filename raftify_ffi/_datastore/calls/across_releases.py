@@ -55,7 +55,7 @@ class _Arguments:
         self.is_ambiguous = True
         self._has_times = any(kind.times for kind in signature.kinds.values())
 
-        self._shape = shape_of_arguments(signature.parameters, signature.kinds)
+        self._shape = shape_of_arguments(signature)
         self._note = note_of(self._shape, result)
         self.note = _encode(self._note)
         self._sends_note = self._note != CallerNote()

@@ -4,8 +4,7 @@ A *place* names a position within a call, such as `order.lines[].count`, or with
 """
 
 import enum
-import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -15,14 +14,16 @@ import msgspec
 from msgspec import NODEFAULT, msgpack
 from msgspec import inspect as seen
 
+from ..._classes.definition.signature import Signature
 from ..._util.canonical import encode, ordered
 from ..._util.stored_objects import Objects
 from ..._values.codec.coders import decoder, encoder
+from ..._values.codec.renaming import Renaming
 from ..._values.codec.zones import EXACT_TIMES
-from ..._values.types.annotations import Kind
 from ..._values.types.converted_types import WrappedType
 from ..._values.types.defaults import is_constant_factory
 from ..._values.types.records import class_of
+from ..._values.types.renamed_types import as_stored
 from ..._values.types.type_info import ModelType, annotation_of, bare, objects_in
 
 RESULT_PLACE: Final = "return"
@@ -74,7 +75,7 @@ class Record:
 
     place: str
     cls: type[Any] | None
-    #: By their encoded names, in the order of their declaration.
+    #: By their stored names, in the order of their declaration.
     fields: dict[str, RecordField]
     tag: tuple[str, Any] | None = None
     is_array: bool = False
@@ -112,24 +113,30 @@ class RecordField:
             found.append(self._canonical(self.make_default()))
             found.append(encoder(models=self._objects)(self.make_default()))
             found.append(self._canonical(decoder(annotation_of(self.info), self.info)(found[0])))
-        return list(dict.fromkeys(found))
+        return list(dict.fromkeys(map(self._renaming.to_stored, found)))
 
     @cached_property
     def _objects(self) -> Objects:
         return objects_in(self.info) or True
 
+    @cached_property
+    def _renaming(self) -> Renaming:
+        return Renaming(as_stored(self.info))
+
     def _canonical(self, value: Any) -> bytes:
         return msgpack.encode(ordered(value, offsets=True, models=self._objects))
 
     def _with_zones(self, value: Any) -> bytes:
-        return encode(ordered(value, offsets=True, times=EXACT_TIMES.replace, models=self._objects))
+        data = encode(ordered(value, offsets=True, times=EXACT_TIMES.replace, models=self._objects))
+        return self._renaming.to_stored(data)
 
 
-def shape_of_arguments(parameters: Mapping[str, inspect.Parameter], kinds: Mapping[str, Kind]) -> Shape:
+def shape_of_arguments(signature: Signature) -> Shape:
     fields = {}
-    for name, parameter in parameters.items():
+    for parameter in signature.parameters.values():
+        name, info = signature.stored_names[parameter.name], signature.kinds[parameter.name].info
         default = NODEFAULT if parameter.default is parameter.empty else parameter.default
-        fields[name] = _field(name, seen.Field(name, name, kinds[name].info, default is NODEFAULT, default))
+        fields[name] = _field(name, seen.Field(name, name, info, default is NODEFAULT, default))
     return Shape("", records=[Record("", None, fields)])
 
 
@@ -170,12 +177,13 @@ def _add_member(shape: Shape, info: Any) -> None:
 
 
 def _record(place: str, info: Any) -> Record:
-    tag = None if getattr(info, "tag", None) is None else (info.tag_field, info.tag)
+    stored: Any = as_stored(info)
+    tag = None if getattr(info, "tag", None) is None else (stored.tag_field, info.tag)
     is_array = isinstance(info, seen.NamedTupleType) or getattr(info, "array_like", False)
     place = place if tag is None else f"{place}[{info.tag}]"
     record = Record(place, class_of(info), {}, tag, is_array, isinstance(info, ModelType))
-    for one in info.fields:
-        record.fields[one.encode_name] = _field(record.place_of(one.encode_name), one)
+    for declared, one in zip(info.fields, stored.fields, strict=True):
+        record.fields[one.encode_name] = _field(record.place_of(one.encode_name), declared)
     return record
 
 

@@ -236,8 +236,8 @@ class BatchRun:
 
         growth = 0
         for name, declared in self._binding.field_types.items():
-            if draft.attributes[name] is not draft.fields[name]:
-                entry.fields[name] = draft.encode_field(name, declared, self._fields[name])
+            if draft.attributes[declared.field] is not draft.fields[declared.field]:
+                entry.fields[name] = draft.encode_field(declared.field, declared, self._fields[name])
                 growth += len(entry.fields[name]) - len(self._fields[name])
         return growth
 

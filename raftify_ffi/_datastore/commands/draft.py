@@ -157,7 +157,7 @@ class Draft:
             self._replace_rows(self.use(table), contents)
 
     def is_in_state(self, rows: TableDraft) -> bool:
-        return self.attributes.get(rows.field or rows.declared.field) is rows.table
+        return self.attributes.get(rows.declared.field) is rows.table
 
     def keep(self) -> None:
         """Ends the command. The later ones see its changes."""
@@ -210,12 +210,12 @@ class Draft:
     # ---- tables ------------------------------------------------------------------------------------------------------
 
     def use(self, table: Table[Any, Any], field: str | None = None) -> TableDraft:
-        """`field` is needed only for a table that the object does not have."""
+        """The stored name `field` is needed only for a table that the object does not have."""
         rows = self._opened.get(id(table))
         if rows is None:
             declared = cast("RowType | None", table.declared)
             if declared is not None and self._committed_attributes.get(declared.field) is table:
-                field = declared.field
+                field = declared.stored_name
                 if declared.indexes is not None:
                     declared.indexes.of(table._data)  # an object without a node builds them on first use
             rows = self._opened[id(table)] = self._new_table(table, field)

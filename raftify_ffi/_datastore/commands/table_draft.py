@@ -47,7 +47,7 @@ class TableDraft(DraftRows):
         self.table, self.committed = table, committed
         #: None in a repair of a table that this release does not declare.
         self.declared = cast("RowType", table.declared)
-        #: None unless the table belonged to the state when the draft began.
+        #: The stored name of the table. None unless it belonged to the state when the draft began.
         self.field = field
         if committed.observer is not None:
             self.observer = cast("Any", committed.observer).drafted(DraftRows)

@@ -15,12 +15,18 @@ from .unique import describe_duplicates
 def build_indexes(contents: Contents, layout: Layout, compatibility: Compatibility) -> Iterator[None]:
     """Works in short steps, between which the contents must not change."""
     conflicts = compatibility.unusable_fields(is_starting=False)
+    tables = _tables_of(layout)
     for field in compatibility.schema.fields:
-        own = cast("RowType | None", layout.tables.get(field.name))
+        own = tables.get(field.name)
         if own is None or field.name in conflicts or field.name not in contents.tables:
             continue
         if (indexes := own.for_stored(field.type[0].items[1]).indexes) is not None:
             yield from indexes.attach(contents.tables[field.name])
+
+
+def _tables_of(layout: Layout) -> dict[str, RowType]:
+    """Returns them by their stored names."""
+    return {layout.stored_names[name]: cast(RowType, table) for name, table in layout.tables.items()}
 
 
 def attach_now(rows: ByteTable, declared: RowType) -> None:
@@ -35,5 +41,5 @@ def duplicates_notice(contents: Contents, layout: Layout) -> str:
     found: list[str] = []
     for name, rows in contents.tables.items():
         if isinstance(rows.observer, TableIndexes):
-            found += describe_duplicates(layout.tables[name].where, rows.observer)
+            found += describe_duplicates(_tables_of(layout)[name].where, rows.observer)
     return ". Also, ".join(found)

@@ -48,6 +48,9 @@ class DeclaredIndexes:
         """Returns the types that an indexed field has in this release."""
         return self._fields[name].type
 
+    def stored_names(self, fields: tuple[str, ...]) -> tuple[str, ...]:
+        return tuple(".".join(self._fields[name].stored_path) for name in fields)
+
     def _definitions_for(self, row: list[Member]) -> list[IndexDefinition]:
         definitions = []
         for marker in self.markers:

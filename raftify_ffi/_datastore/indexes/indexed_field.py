@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from msgspec import inspect as seen
 
 from ..._values.types.records import class_of
+from ..._values.types.renamed_types import as_stored
 from ..._values.types.stored_types import RECORD, Member, type_text
 from ..._values.types.type_info import flattened
 from ..state.schema import members_of
@@ -41,7 +42,7 @@ class IndexedField(NamedTuple):
 def indexed_field(where: str, row: seen.Type, name: str) -> IndexedField:
     """Raises `TypeError` unless all rows of this type have such a field, and it can be indexed."""
     path = path_of(row, name)
-    types, stored_path, is_optional = [row], [], []
+    types, stored_path, is_optional = [as_stored(row)], [], []
     for depth in range(len(path)):
         fields = _fields_at(where, types, path[: depth + 1])
         types = [field.type for field in fields]

@@ -69,10 +69,11 @@ class FrozenState:
         self._alarms: Alarms | None = None
 
         known = {name: value for name, value in self._live_attributes.items() if name in interface.attributes}
-        tables = {name: table for name, table in self._tables.items() if isinstance(known.get(name), Table)}
+        usable = {name: one for name, one in binding.attribute_names.items() if isinstance(known.get(one), Table)}
+        tables = {attribute: self._tables[name] for name, attribute in usable.items()}
         self._attributes = known | tables | {RESERVED_ATTRIBUTE: self.moment}
         self.state: Any = object.__new__(type(live))
-        #: The attributes that `refresh` must read again.
+        #: The stored names of what `refresh` must read again.
         self._outdated: set[str] = {ALARMS} & interface.layout.parts.keys()
         vars(self.state).update(self._attributes)
 
@@ -101,8 +102,8 @@ class FrozenState:
                 self._attributes[name] = self._live_attributes[name].reading(self._share_alarms())
             elif name in self._fields:
                 self._fields[name] = self._binding.contents.fields[name]
-                if name in self._attributes:
-                    self._attributes[name] = self._live_attributes[name]
+                if (attribute := self._binding.attribute_names.get(name)) is not None:
+                    self._attributes[attribute] = self._live_attributes[attribute]
         self._outdated.clear()
         vars(self.state).update(self._attributes)
 

@@ -34,7 +34,7 @@ class DatastoreRowEncoder(RowEncoder):
         return EXACT_TIMES if running_format() >= EXACT_TIME_FORMAT else NAMED_ZONES
 
     def encode_unchecked(self, value: Any) -> bytes:
-        return encode_times(value, self._kind, self._time_form())
+        return self._renaming.to_stored(encode_times(value, self._kind, self._time_form()))
 
     def _convert(self, value: Any, state: Any) -> bytes:
         try:
@@ -45,7 +45,7 @@ class DatastoreRowEncoder(RowEncoder):
             data = super()._convert(value, state)
 
         if self._has_open_enums:
-            reject_undeclared_members(self._decode(data))
+            reject_undeclared_members(self._decode(self._renaming.to_stored(data)))
         return data
 
     @cached_property

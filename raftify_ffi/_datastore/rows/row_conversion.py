@@ -19,6 +19,7 @@ from ..._values.types.additions import map_as_array
 from ..._values.types.annotations import analyze_type
 from ..._values.types.defaults import encode_default
 from ..._values.types.records import class_of
+from ..._values.types.renamed_types import declared_key
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member
 from ..._values.types.type_info import annotation_of, flattened
 from .unknown_value import unreadable_value
@@ -61,7 +62,7 @@ class FoundRecord(NamedTuple):
 
 
 class StoredType:
-    """A type at one place in a row. Without `info`, it has no classes, and can only convert bytes."""
+    """A type at one place in a row. `info` has the stored names. Without it, there are no classes, only bytes."""
 
     def __init__(self, where: str, own: list[Member], stored: list[Member], info: seen.Type | None = None) -> None:
         self._where = where
@@ -229,9 +230,10 @@ class StoredRecord:
 
         self.fields: dict[str, StoredType] = {}
         for field in own.fields:
-            field_info = None if info is None else self._declared[field.name].type
-            stored_type = self._recorded[field.name].type
-            self.fields[field.name] = StoredType(f"{where}.{field.name}", field.type, stored_type, field_info)
+            declared = self._declared.get(field.name)
+            place = f"{where}.{field.name if declared is None else declared_key(declared)}"
+            stored_type, field_info = self._recorded[field.name].type, None if declared is None else declared.type
+            self.fields[field.name] = StoredType(place, field.type, stored_type, field_info)
         self.unknown = {name: field for name, field in self._recorded.items() if name not in self.fields}
         self.plain_fields = [name for name, field in self.fields.items() if not field.all_records]
 
@@ -266,7 +268,7 @@ class StoredRecord:
     def field_of(self, value: Any, name: str) -> Any:
         """A command may also assign a dict or a tuple with the record's fields."""
         if isinstance(value, dict):
-            return value.get(name)
+            return value.get(declared_key(self._declared[name]))
         if isinstance(value, (list, tuple)):
             return dict(zip(self._order, value[self._own.tag is not None :])).get(name)
         return getattr(value, self._declared[name].name, None)

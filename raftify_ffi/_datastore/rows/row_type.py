@@ -21,6 +21,7 @@ from ..._tables.typed import Table
 from ..._util.blame import blame_row
 from ..._values.codec.compare import difference
 from ..._values.codec.complete import CompletenessCheck
+from ..._values.codec.renaming import Renaming
 from ..._values.codec.row_codec import unconstrained_decoder
 from ..._values.codec.value_codec import Codec
 from ..._values.constraints.check import ConstraintCheck
@@ -53,6 +54,8 @@ class RowType(TableType):
         if len(arguments := typing.get_args(annotation)) == 2:
             annotation = typing.get_origin(annotation)[arguments[0], with_any_as_json(arguments[1])]
         super().__init__(where, annotation)
+        #: The name of its table or field in the schema and in the log.
+        self.stored_name = self.field
         self.had_strict_bounds = False
         self.row = row = self._value
         #: The type as the class declares it.
@@ -63,10 +66,12 @@ class RowType(TableType):
         self._key_constraints = ConstraintCheck.of(f"the key of {where}", arguments[0])
         self.checks_keys |= self._key_constraints is not None
 
-        self._is_complete = CompletenessCheck(row.info).is_complete
+        self._is_complete = CompletenessCheck(row.stored).is_complete
         self._decode_unconstrained = unconstrained_decoder(where, row)
         if row.hooks:
-            self.decode = functools.partial(self._decode_with_hooks, Codec(row._replace(hidden=())))
+            self.decode = functools.partial(
+                self._decode_with_hooks, Codec(row._replace(hidden=())), Renaming(row.stored)
+            )
         else:
             self.decode = functools.partial(_decode, self.decode, self._decode_unconstrained)
         if assign_defaults := default_assigner(row.info):
@@ -93,7 +98,7 @@ class RowType(TableType):
 
     @functools.cached_property
     def stored_type(self) -> StoredType:
-        return StoredType(self._place, self.own.stored, self.stored, self.row.info)
+        return StoredType(self._place, self.own.stored, self.stored, self.row.stored)
 
     def for_stored(self, stored: list[Member]) -> RowType:
         """Returns the type for rows that have this type in the merged schema."""
@@ -108,11 +113,12 @@ class RowType(TableType):
 
     # ---- rows --------------------------------------------------------------------------------------------------------
 
-    def _decode_with_hooks(self, codec: Codec, data: bytes) -> Any:
+    def _decode_with_hooks(self, codec: Codec, renaming: Renaming, data: bytes) -> Any:
         """`__post_init__` runs, but it cannot change a field, not even one that an old row lacks."""
         with suppress(TypeError, msgspec.ValidationError):
-            value = codec.read(data)
-            if codec.encode(value) == data:
+            declared = renaming.to_declared(data)
+            value = codec.read(declared)
+            if codec.encode(value) == declared:
                 return value
         return self._decode_unconstrained(data if self._is_complete(data) else self.completed(data))
 
@@ -284,7 +290,7 @@ class _AdaptedRowType(RowType):
         vars(self).update(vars(own), _adapted=None)
         self.stored = stored
         self.indexes = own.indexes and own.indexes.for_stored(stored)
-        self.stored_type = StoredType(self._place, own.stored, stored, self.row.info)
+        self.stored_type = StoredType(self._place, own.stored, stored, self.row.stored)
         self.decode = self._decode_stored
 
         records, values = self.stored_type.all_records, self.stored_type.all_unknown_values
@@ -370,4 +376,5 @@ def field_types(class_name: str, layout: Layout) -> dict[str, RowType]:
         if name not in layout.tables:
             where, default = f"{class_name}.{name}", layout.initial.get(name, NODEFAULT)
             found[name] = RowType(where, Table[str, kind.annotation], where, default)  # type: ignore[name-defined]
+            found[name].stored_name = layout.stored_names[name]
     return found

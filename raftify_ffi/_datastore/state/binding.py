@@ -43,7 +43,7 @@ class Binding:
         self.contents = contents
         #: The recorded schema with this release's usable additions.
         self.schema = contents.schema
-        #: The types of the usable fields that are not tables.
+        #: The types of the usable fields that are not tables, by their stored names.
         self.field_types: dict[str, RowType] = {}
         #: The error for each outbox whose recorded type conflicts with this release's.
         self.unusable_outboxes: dict[str, str] = {}
@@ -54,6 +54,8 @@ class Binding:
         self.own_turn: OwnTurn | None = None
         self._state = state
         self._layout = layout
+        #: The attribute of each table and other field that this release declares, by its stored name.
+        self.attribute_names = {layout.stored_names[name]: name for name in layout.fields}
         self._moment: Moment = vars(state)[RESERVED_ATTRIBUTE]
         self._tables: dict[str, GuardedTable] = {}
         self._unusable_tables: dict[str, Table[Any, Any]] = {}
@@ -68,27 +70,30 @@ class Binding:
         recorded = {field.name for field in self.contents.schema.fields}
         self.schema = Schema([field for field in merged.fields if field.name in recorded or field.name not in unusable])
         self.field_types, self._defaults = {}, {}
-        self.unusable_outboxes = {name: text for name, text in unusable.items() if name in self._layout.outboxes}
-        attributes = {name: self._unusable(name, unusable[name]) for name in unusable.keys() - self.unusable_outboxes}
+        outboxes = {self._layout.stored_names[name]: name for name in self._layout.outboxes}
+        self.unusable_outboxes = {outboxes[name]: text for name, text in unusable.items() if name in outboxes}
 
-        for field in merged.fields:
-            if field.name in unusable or field.name not in self._layout.fields:
-                continue
-            attributes[field.name] = self._table(field) if field.is_table else self._value(field)
+        attributes: dict[str, Any] = {}
+        fields = {field.name: field for field in merged.fields}
+        for name, attribute in self.attribute_names.items():
+            if name in unusable:
+                self._add_descriptor(name)
+                attributes[attribute] = _UnusableField(unusable[name])
+            else:
+                attributes[attribute] = (
+                    self._table(fields[name]) if fields[name].is_table else self._value(fields[name])
+                )
         vars(self._state).update(attributes)
 
         tables = [cast(RowType, one.declared) for one in attributes.values() if isinstance(one, GuardedTable)]
         self.new_draft = draft_for([*tables, *self.field_types.values()])
 
-    def _unusable(self, name: str, text: str) -> Any:
-        self._add_descriptor(name)
-        return _UnusableField(text)
-
     def _table(self, field: Field) -> GuardedTable:
         """A table that is not recorded yet has empty rows of its own."""
         rows = self.contents.tables.get(field.name)
         rows = ByteTable() if rows is None else rows
-        declared = cast(RowType, self._layout.tables[field.name]).for_stored(field.type[0].items[1])
+        own = cast(RowType, self._layout.tables[self.attribute_names[field.name]])
+        declared = own.for_stored(field.type[0].items[1])
         attach_now(rows, declared)
 
         # The application may hold the previous object.
@@ -97,7 +102,7 @@ class Binding:
         return table
 
     def _value(self, field: Field) -> Any:
-        own = field_types(type(self._state).__name__, self._layout)[field.name]
+        own = field_types(type(self._state).__name__, self._layout)[self.attribute_names[field.name]]
         self.field_types[field.name] = own.for_stored(field.type)
         self._add_descriptor(field.name)
 
@@ -109,7 +114,7 @@ class Binding:
 
     def table(self, name: str) -> Table[Any, Any]:
         """Returns a table in `schema`. It has no type if this release cannot use its rows."""
-        table = vars(self._state).get(name)
+        table = vars(self._state).get(self.attribute_names.get(name, ""))
         if isinstance(table, GuardedTable):
             return table
         if name not in self._unusable_tables:
@@ -126,7 +131,7 @@ class Binding:
         attributes = self._state.__dict__
         for name, data in fields.items():
             if name in self.field_types:
-                attributes[name] = self._shown(name, data)
+                attributes[self.attribute_names[name]] = self._shown(name, data)
 
     def _shown(self, name: str, data: bytes) -> Any:
         """Postpones decoding a value if that runs the application's code or fails, or if a command must report it."""
@@ -138,9 +143,9 @@ class Binding:
         return EncodedValue(declared, data)
 
     def _add_descriptor(self, name: str) -> None:
-        cls = type(self._state)
-        if not isinstance(vars(cls).get(name), _DecodingField):
-            setattr(cls, name, _DecodingField(name, inspect.getattr_static(cls, name, _MISSING)))
+        cls, attribute = type(self._state), self.attribute_names[name]
+        if not isinstance(vars(cls).get(attribute), _DecodingField):
+            setattr(cls, attribute, _DecodingField(attribute, name, inspect.getattr_static(cls, attribute, _MISSING)))
 
     def release(self) -> Iterator[None]:
         """Gives the object ordinary copies of the contents, which a migration may change. It works in steps.
@@ -148,7 +153,7 @@ class Binding:
         The next schema has neither these defaults nor the retired fields, so each copy has exactly the class's fields.
         """
         encoded = self.encoded_fields()
-        attributes = {name: one.own.decode(one.completed(encoded[name])) for name, one in self.field_types.items()}
+        attributes = {one.field: one.own.decode(one.completed(encoded[name])) for name, one in self.field_types.items()}
         for name in self._layout.tables:
             attributes[name] = yield from _completed_copy(vars(self._state)[name])
         if ALARMS in self._layout.parts:
@@ -178,15 +183,17 @@ def fill_contents(
     """
     attributes = vars(state)
     for name, declared in field_types(type(state).__name__, layout).items():
-        contents.set_field(name, in_format(format, declared.encode, attributes[name]))
+        contents.set_field(declared.stored_name, in_format(format, declared.encode, attributes[name]))
 
     for name, table_type in layout.tables.items():
         table = in_format(format, table_type.convert, attributes[name])
         if not (defaults := row_defaults.get(name)):
-            contents.tables[name] = copy.copy(table._data)
+            contents.tables[layout.stored_names[name]] = copy.copy(table._data)
             continue
         for piece in pieces(table.steps()):
-            contents.tables[name].extend((key, bytes(fill(row, defaults))) for key, row in piece.items())
+            contents.tables[layout.stored_names[name]].extend(
+                (key, bytes(fill(row, defaults))) for key, row in piece.items()
+            )
             yield
 
     if ALARMS in layout.parts:
@@ -302,8 +309,8 @@ class _UnusableField:
 class _DecodingField(FieldWrapper):
     """Decodes a field on first use, rejects an unusable one, and records that a watch has read it."""
 
-    def __init__(self, name: str, replaced: Any) -> None:
-        self._name = name
+    def __init__(self, name: str, stored_name: str, replaced: Any) -> None:
+        self._name, self._stored_name = name, stored_name
         self.replaced = replaced.replaced if isinstance(replaced, _DecodingField) else replaced
 
     def __get__(self, state: Any, cls: type[Any] | None = None) -> Any:
@@ -312,7 +319,7 @@ class _DecodingField(FieldWrapper):
             attributes = attributes_of(state)
             value = attributes.get(self._name, value)
             if (moment := attributes.get(RESERVED_ATTRIBUTE)) is not None and moment._reads is not None:
-                moment._reads.add_attribute(self._name)
+                moment._reads.add_attribute(self._stored_name)
 
         if value is _MISSING:
             raise AttributeError(self._name)

@@ -25,6 +25,7 @@ from ..._values.types.converted_types import MemberLiteral, WrappedType
 from ..._values.types.defaults import constant_default
 from ..._values.types.json_type import JsonType
 from ..._values.types.records import class_of
+from ..._values.types.renamed_types import as_stored
 from ..._values.types.stored_types import (
     NONE,
     OUTBOX,
@@ -68,21 +69,27 @@ def own_schema(cls: type[Any]) -> OwnSchema:
 
     # `@dataclass` runs after the layout is made.
     for name, declared in getattr(cls, "__dataclass_fields__", {}).items():
-        if name in fields and not fields[name].is_table:
+        if name in layout.fields and name not in layout.tables:
             default = NODEFAULT if declared.default is dataclasses.MISSING else declared.default
             default = constant_default(default, declared.default_factory)
             data = _Describer(has_defaults=True).encoded(layout.fields[name].info, default)
-            fields[name] = replace(fields[name], default=fields[name].default or data)
+            field = fields[layout.stored_names[name]]
+            fields[field.name] = replace(field, default=field.default or data)
 
     describer = _Describer(has_defaults=True, has_class_names=True)
     outboxes = [
-        Field(name, [Member(OUTBOX, [describer.members(kind.info)])]) for name, kind in sorted(layout.outboxes.items())
+        Field(layout.stored_names[name], [Member(OUTBOX, [describer.members(kind.stored)])])
+        for name, kind in layout.outboxes.items()
     ]
-    return OwnSchema(cls.__name__, Schema(list(fields.values()), outboxes), cls.__raftify_retired__)
+    return OwnSchema(cls.__name__, Schema(list(fields.values()), _by_name(outboxes)), cls.__raftify_retired__)
+
+
+def _by_name(fields: list[Field]) -> list[Field]:
+    return sorted(fields, key=lambda field: field.name)
 
 
 def members_of(info: seen.Type) -> list[Member]:
-    return _Describer(has_defaults=True).members(info)
+    return _Describer(has_defaults=True).members(as_stored(info))
 
 
 @functools.lru_cache(maxsize=256)
@@ -90,14 +97,14 @@ def schema_of(layout: Layout, *, has_defaults: bool = True, has_class_names: boo
     """A default may differ between processes, as `datetime.now()` does. So only the leader records defaults."""
     describer = _Describer(has_defaults, has_class_names)
     fields = []
-    for name, kind in sorted(layout.fields.items()):
-        members = describer.members(kind.info)
+    for name, kind in layout.fields.items():
+        stored_name, members = layout.stored_names[name], describer.members(kind.stored)
         if name in layout.tables:
-            fields.append(Field(name, [Member(TABLE, members[0].items)]))
+            fields.append(Field(stored_name, [Member(TABLE, members[0].items)]))
         else:
             default = layout.marked[name].default() if name in layout.marked else layout.initial.get(name, NODEFAULT)
-            fields.append(Field(name, members, describer.encoded(kind.info, default)))
-    return Schema(fields)
+            fields.append(Field(stored_name, members, describer.encoded(kind.info, default)))
+    return Schema(_by_name(fields))
 
 
 class _Describer:
@@ -152,8 +159,7 @@ class _Describer:
             has_default = one.default is not NODEFAULT or one.default_factory is not NODEFAULT
             is_optional = not (one.required or has_default or is_array)
             fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
-        if not is_array:
-            fields.sort(key=lambda one: one.name)
+        fields = fields if is_array else _by_name(fields)
         record = Member(RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
         return replace(record, class_name=class_of(info).__name__) if self._has_class_names else record
 

@@ -17,6 +17,7 @@ from .coders import Decode, safe_encoder
 from .compare import identical, loss
 from .json_values import JsonValues
 from .rebuilding import without_frozendicts, without_numpy_numbers
+from .renaming import Renaming
 from .validation import contents
 from .value_codec import Codec, is_exact, types_in
 from .zoned_decoder import ZonedDecoder
@@ -36,6 +37,7 @@ class ResultEncoder:
         self._zoned = ZonedDecoder(kind)
         self._codec = Codec(kind)
         self._encode_lossless = self._codec.lossless.encode
+        self._renaming = Renaming(kind.stored)
 
     def encode(self, value: Any, state: Any = None) -> bytes:
         """Encodes the result of a method of `state`, or without one, the row of a table."""
@@ -45,8 +47,10 @@ class ResultEncoder:
 
         data = self._encode_lossless(value)
         if data is None:
-            return self._convert(value, state)
-        return self._canonical(self._codec.read(data)) if kind.sets else data
+            data = self._convert(value, state)
+        elif kind.sets:
+            data = self._canonical(self._codec.read(data))
+        return data if kind.stored is kind.info else self._renaming.to_stored(data)
 
     def _convert(self, value: Any, state: Any) -> bytes:
         """Converts a value to the declared type, or raises."""
@@ -113,7 +117,8 @@ class ResultEncoder:
         """Like `encode`, for a value that breaks only a constraint."""
         if running_format() >= STRICT_CONVERSION_FORMAT:
             value = self._prepared(value)
-        return self._encode_if_equal(value, self._zoned.decode_unconstrained, self._time_form() or PLAIN_OFFSETS)
+        data = self._encode_if_equal(value, self._zoned.decode_unconstrained, self._time_form() or PLAIN_OFFSETS)
+        return self._renaming.to_stored(data)
 
     def _encode_if_equal(self, value: Any, decode: Decode, form: TimeForm) -> bytes:
         exact = form if form is NAMED_ZONES else EXACT_TIMES

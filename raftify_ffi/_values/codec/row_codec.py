@@ -11,6 +11,7 @@ from ..._formats import EXACT_TIME_FORMAT, ZONED_ROW_FORMAT
 from ..types.additions import fill
 from ..types.annotations import Kind
 from .coders import decoder
+from .renaming import Renaming
 from .result_encoder import ResultEncoder
 from .value_codec import Codec
 from .zoned_decoder import ZonedDecoder
@@ -35,6 +36,10 @@ class RowEncoder(ResultEncoder):
 
 def row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
     """Returns the decoder of a table's rows. `kind` hides the fields that older rows may lack."""
+    return Renaming(kind.stored).reading(_declared_row_decoder(where, kind))
+
+
+def _declared_row_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
     codec = Codec(kind)
     read = codec.read_result
     if not kind.times:
@@ -67,7 +72,7 @@ def unconstrained_decoder(where: str, kind: Kind) -> Callable[[bytes], Any]:
         except MissingZone as error:
             raise _unreadable(where, error) from None
 
-    return decode
+    return Renaming(kind.stored).reading(decode)
 
 
 def _decode_untyped(where: str, data: bytes) -> Any:

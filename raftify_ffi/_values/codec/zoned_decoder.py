@@ -10,6 +10,7 @@ from ..types.additions import strip, unknown_items_in
 from ..types.annotations import Kind
 from .coders import Decode, converter
 from .exact_decoding import StoredDecoder
+from .renaming import Renaming
 from .value_codec import Codec
 from .zones import decode_if_zoned, decode_with_zones, encode_with_offsets
 
@@ -47,10 +48,10 @@ class ZonedDecoder:
 
 
 def result_decoder(kind: Kind, codec: Codec) -> Callable[[Any], Any]:
-    """Returns `codec.read_result`, extended by time zones if the type has times."""
-    read = codec.read_result
+    """Returns `codec.read_result`, extended by time zones and stored names if the type has them."""
+    read, renaming = codec.read_result, Renaming(kind.stored)
     if not kind.times:
-        return read
+        return renaming.reading(read)
     zoned = ZonedDecoder(kind)
 
     def decode(data: Any) -> Any:
@@ -63,4 +64,4 @@ def result_decoder(kind: Kind, codec: Codec) -> Callable[[Any], Any]:
         read(encode_with_offsets(plain))  # the node may have another type
         return zoned.convert(plain)
 
-    return decode
+    return renaming.reading(decode)

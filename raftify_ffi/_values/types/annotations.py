@@ -22,7 +22,9 @@ from .converted_types import MemberLiteral, WrappedType
 from .generics import open_parameters
 from .json_type import JsonType
 from .model_fields import validated_type
+from .renamed_types import as_stored, renamed_field_in
 from .resolving import resolved
+from .stored_as import reject_misplaced_marker
 from .table_types import TableBacked
 from .type_info import (
     COLLECTION_TYPES,
@@ -68,7 +70,9 @@ class Kind(NamedTuple):
     annotation: Any
     #: Its `type_info`. The names in string annotations may later be gone, or refer to other classes.
     info: seen.Type
-    #: The type as text. It is identical in every release and on every Python version.
+    #: The same with the names of `StoredAs`, which rows, calls and results have. Without a marker, it is `info`.
+    stored: seen.Type
+    #: The stored type as text. It is identical in every release and on every Python version.
     text: str
     #: Whether values of the type are deeply immutable, so that a reference is as good as a copy.
     fixed: bool
@@ -123,6 +127,11 @@ class Kind(NamedTuple):
     models: Objects = False
     #: Whether it is the type of an argument. Only then do `info` and `text` have the constraints of models.
     is_argument: bool = False
+
+    @property
+    def declared_text(self) -> str:
+        """Like `text`, with the names that the application uses, for messages."""
+        return self.text if self.stored is self.info else _TypeWalk(self.version).text(self.info)
 
     @property
     def marks(self) -> dict[int, str]:
@@ -342,11 +351,16 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
     """Inspects an annotation. Raises `TypeError` for an unsupported type."""
     annotation = resolved(annotation)
     reject_misplaced(annotation)
+    reject_misplaced_marker(annotation)
     info = type_info(annotation, is_argument=is_argument)
+    stored = as_stored(info)
     kind = bare(info)
     objects = objects_in(info)
     found = _TypeWalk(version)
-    text = found.text(info)
+    text = found.text(stored)
+    if found.has_additions and stored is not info:
+        raise since_beside_stored_as(renamed_field_in(stored))
+
     values = tuple(added_values_in(info)) if found.has_added_values else ()
     additions = tuple(sorted(additions_in(kind), key=lambda one: one.version)) if found.has_additions else ()
     parts = kind.types if isinstance(kind, seen.UnionType) else (kind,)
@@ -355,6 +369,7 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
     return Kind(
         annotation=annotation,
         info=info,
+        stored=stored,
         text=text,
         fixed=found.fixed,
         sets=found.sets,
@@ -387,6 +402,13 @@ def analyze_type(annotation: Any, version: int | None = None, *, is_argument: bo
         classes=tuple(found.classes),
         models=objects,
         is_argument=is_argument,
+    )
+
+
+def since_beside_stored_as(renamed: str) -> TypeError:
+    """`Since` converts encoded values by their declared keys."""
+    return TypeError(
+        f"{renamed} has StoredAs, which cannot be combined with Since; remove Since, because a datastore does not need it"
     )
 
 

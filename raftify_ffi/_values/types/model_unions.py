@@ -7,6 +7,7 @@ from typing import Any, Literal
 from ..._util.models import MODEL_KEY, is_model, model_tag
 from .model_fields import model_fields
 from .resolving import union_members, without_metadata
+from .stored_as import marked_names
 
 #: The key of a tag in the stored map, and its value.
 type Tag = tuple[str, str | int]
@@ -21,21 +22,32 @@ def tags_of(union: Any) -> dict[type, Tag]:
         return {}
 
     constants = [_constant_fields(cls) for cls in models]
-    for name in sorted(constants[0]):
-        values = [one.get(name) for one in constants]
-        if len(set(values)) == len(models) and len(set(map(type, values))) == 1:
-            return {cls: (name, one[name]) for cls, one in zip(models, constants)}
+    for stored_name in sorted(set(constants[0]).intersection(*constants)):
+        names, values = zip(*(one[stored_name] for one in constants))
+        if len(set(values)) < len(models) or len(set(map(type, values))) > 1:
+            continue
+        if len(set(names)) > 1:
+            raise TypeError(
+                f"the field that is stored as {stored_name!r} tells the models of {_union_text(models)} apart, so it "
+                "needs the same name in each; rename it in all of them"
+            )
+        return {cls: one[stored_name] for cls, one in zip(models, constants)}
 
     tags: dict[type, Tag] = {cls: (MODEL_KEY, model_tag(cls)) for cls in models}
     if len(set(tags.values())) < len(models):
         raise TypeError(
-            f"two models of {' | '.join(cls.__name__ for cls in models)} have the same name, which is stored to tell "
+            f"two models of {_union_text(models)} have the same name, which is stored to tell "
             f'them apart; add `{MODEL_KEY} = "OtherName"` to one of the classes'
         )
     return tags
 
 
-def _constant_fields(cls: Any) -> dict[str, str | int]:
+def _union_text(models: list[type]) -> str:
+    return " | ".join(cls.__name__ for cls in models)
+
+
+def _constant_fields(cls: Any) -> dict[str, Tag]:
+    """Returns them by their stored names, so that a rename keeps the choice of the tag."""
     found = {}
     for field in model_fields(cls):
         literal = without_metadata(field.resolved)
@@ -43,5 +55,5 @@ def _constant_fields(cls: Any) -> dict[str, str | int]:
             (value,) = literal.__args__
             value = value.value if isinstance(value, enum.Enum) else value
             if type(value) in (str, int):
-                found[field.name] = value
+                found[marked_names(cls).get(field.name, field.name)] = field.name, value
     return found

@@ -168,7 +168,7 @@ class _Inspection:
         info = self._expanded(seen.type_info(self._with_placeholders(annotation)))
         marked = []
         for one in all_types(info):
-            _convert_within(one, self._expanded)
+            convert_within(one, self._expanded)
             if type(one) is seen.Metadata and ANY_IS_JSON in (one.extra or ()):
                 marked.append(one)
 
@@ -283,7 +283,7 @@ class _Inspection:
         return self._models[cls]
 
 
-def _convert_within(info: Any, convert: Callable[[seen.Type], seen.Type]) -> None:
+def convert_within(info: Any, convert: Callable[[seen.Type], seen.Type]) -> None:
     """Replaces the types directly within a type."""
     for name in _SINGLE_TYPES:
         if hasattr(info, name):
@@ -299,7 +299,7 @@ def _replace_any(info: seen.Type) -> None:
     for one in all_types(info):
         if isinstance(one, seen.DictType) and _as_json(one.key_type) is not one.key_type:
             one.key_type = seen.StrType()
-        _convert_within(one, _as_json)
+        convert_within(one, _as_json)
 
 
 def _as_json(info: seen.Type) -> seen.Type:

@@ -19,6 +19,8 @@ from ..stepwise import Convert, Steps, Stepwise, convert_entries, converted, con
 from ..types.additions import marked_fields
 from ..types.converted_types import MemberLiteral, WrappedType
 from ..types.defaults import is_constant_factory
+from ..types.renamed_types import stored_keys
+from ..types.stored_as import counterparts
 from ..types.type_info import FrozenDictType, ModelType, constraints, flattened, rebuilt, type_info
 
 #: For each kind of limit: whether the new one allows at least as much as the old one. All others must be equal.
@@ -210,14 +212,20 @@ def _of_tuple(old: Any, new: Any) -> Convert | None:
     return Stepwise(steps)
 
 
+def source_fields(old: Any, new: Any) -> dict[str, seen.Field]:
+    """Returns the field of an old record from which a new one's gets its value, by the `encode_name` of the latter."""
+    fields = {field.encode_name: field for field in old.fields}
+    return {key: fields[source] for key, source in counterparts(stored_keys(old), stored_keys(new)).items()}
+
+
 def _of_record(old: Any, new: Any) -> Convert | None:
     if getattr(old, "tag", None) != getattr(new, "tag", None):
         return None
     cls = typing.get_origin(new.cls) or new.cls
     marked = marked_fields(cls)
     is_from_dict = isinstance(old, seen.TypedDictType)
-    sources = {field.encode_name: field for field in old.fields}
-    loses_fields = bool(sources.keys() - {field.encode_name for field in new.fields})
+    sources = source_fields(old, new)
+    loses_fields = len(sources) < len(old.fields)
 
     kept: dict[str, tuple[str, Convert]] = {}
     for field in new.fields:
@@ -252,7 +260,8 @@ def _record_conversion(old: Any, cls: Any, kept: dict[str, tuple[str, Convert]])
             return {name: record[source] for name, source in sources if source in record}
         fields = {name: getattr(record, source) for name, source in sources}
         if keeps_unset:
-            fields[UNSET_KEY] = unset_names(record)
+            unset = unset_names(record)
+            fields[UNSET_KEY] = [name for name, source in sources if source in unset]
         return fields
 
     def at_once(record: Any) -> Any:

@@ -12,6 +12,7 @@ from msgspec import msgpack
 
 from ..types.additions import marked_fields
 from ..types.records import class_of, is_only_data
+from ..types.renamed_types import stored_keys
 from ..types.type_info import flattened
 from .converters import member_widening
 
@@ -78,7 +79,8 @@ def _is_same_record(old: Any, new: Any, version: int) -> bool:
     # A later release replays this activation, and must decide alike.
     later = {name for name, (_, since) in marked_fields(class_of(new)).items() if since > version}
     fields = [field for field in new.fields if field.name not in later]
-    if [field.encode_name for field in old.fields] != [field.encode_name for field in fields]:
+    new_keys = stored_keys(new)
+    if list(stored_keys(old).values()) != [new_keys[field.encode_name] for field in fields]:
         return False
 
     for before, after in zip(old.fields, fields):

@@ -13,7 +13,7 @@ from ..codec.lossless import is_lossless
 from ..types.defaults import is_constant_factory
 from ..types.records import is_only_data
 from ..types.type_info import flattened
-from .converters import member_widening
+from .converters import member_widening, source_fields
 from .same_encoding import has_same_encoding
 
 
@@ -51,7 +51,7 @@ def _record_stays_valid(old: Any, new: Any, version: int) -> bool:
     if not (is_only_data(old.cls) and is_only_data(new.cls)):
         return False
 
-    sources = {field.encode_name: field for field in old.fields}
+    sources = source_fields(old, new)
     for field in new.fields:
         source = sources.get(field.encode_name)
         if source is None:

@@ -11,13 +11,15 @@ import enum
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from decimal import Decimal
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypedDict
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 from msgspec import Meta, Struct
 from pydantic import BaseModel, Field
 
-from raftify_ffi import Datastore, Refused, Replicated, Table, Timed, command, query
+from raftify_ffi import Datastore, Index, Outbox, Refused, Replicated, Since, StoredAs, Table, Timed, Unique
+from raftify_ffi import command, query
 """
 _numbers = count(1)
 
