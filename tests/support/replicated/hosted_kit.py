@@ -17,7 +17,7 @@ def ask_kit(machine, part, method, *arguments):
 def stored_jobs(machine, queue):
     """Returns the values of all jobs in a queue, oldest first."""
     kit = machine.kit.used
-    if kit is None:
+    if kit is None or not kit.state.queues._has_queue(queue):
         return []
     states = ("waiting", "delayed", "taken", "dead")
     jobs = [job for state in states for job in kit.state.queues.job_page(queue, state, 0, 1000)[0]]
