@@ -2,30 +2,21 @@
 
 import asyncio
 import os
-import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Annotated
 from uuid import UUID
 
-from fastapi import Depends, FastAPI, Query, Request
-from fastapi.responses import JSONResponse, PlainTextResponse
+from fastapi import Depends, FastAPI, Query
 from shop import NewOrder, Order, OrderChanges, Shop
 
-from raftify_ffi import ApplyError, Config, InvalidArgument, Raft, RaftError, Refused, kit
+from raftify_ffi import Config, Raft, kit
+from raftify_ffi.contrib.fastapi import attach
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 NODE_ID = int(os.environ["NODE_ID"])
-CONFIG = Config(log_dir="shop-data")
 
-#: The HTTP status for each code of a refusal.
-REFUSALS = {
-    "not_found": 404,
-    "conflict": 409,
-    "raftify.unique_violation": 409,
-    "raftify.wrong_call": 422,
-    "raftify.version": 503,
-}
+
+def build_node() -> Raft[Shop]:
+    return Raft.build(NODE_ID, NODES[NODE_ID], Shop(), config=Config(log_dir="shop-data"), peers=NODES)
 
 
 async def run_jobs(raft: Raft[Shop]) -> None:
@@ -43,34 +34,9 @@ async def run_jobs(raft: Raft[Shop]) -> None:
         )
 
 
-async def run_in_background(raft: Raft[Shop]) -> None:
-    """A node that has failed stays stopped, so the process exits for its supervisor to restart it."""
-    try:
-        await asyncio.gather(raft.wait(), run_jobs(raft))
-    except RaftError as error:
-        print(f"node {NODE_ID} has failed: {error}", file=sys.stderr, flush=True)
-        os._exit(1)
-
-
-@asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    # It does not wait for the cluster, so that the probes answer meanwhile.
-    async with Raft.build(NODE_ID, NODES[NODE_ID], Shop(), config=CONFIG, peers=NODES) as raft:
-        app.state.raft = raft
-        background = asyncio.create_task(run_in_background(raft))
-        try:
-            yield
-        finally:
-            background.cancel()
-            await asyncio.wait([background])
-
-
-async def node_of(request: Request) -> Raft[Shop]:
-    return request.app.state.raft
-
-
-app = FastAPI(title="Shop", lifespan=lifespan)
-Node = Annotated[Raft[Shop], Depends(node_of)]
+app = FastAPI(title="Shop")
+node = attach(app, build_node, main=run_jobs, statuses={"not_found": 404, "conflict": 409})
+Node = Annotated[Raft[Shop], Depends(node)]
 
 
 @app.post("/orders", status_code=201)
@@ -98,39 +64,3 @@ async def change_order(order_id: UUID, changes: OrderChanges, raft: Node) -> Ord
 @app.delete("/orders/{order_id}", status_code=204)
 async def delete_order(order_id: UUID, raft: Node) -> None:
     await raft.call(Shop.delete, order_id)
-
-
-@app.get("/healthz")
-async def healthz(raft: Node) -> PlainTextResponse:
-    status, text = raft.healthz()
-    return PlainTextResponse(text, status)
-
-
-@app.get("/readyz")
-async def readyz(raft: Node) -> PlainTextResponse:
-    status, text = await raft.readyz()
-    return PlainTextResponse(text, status)
-
-
-@app.get("/metrics")
-async def metrics(raft: Node) -> PlainTextResponse:
-    return PlainTextResponse(raft.metrics())
-
-
-@app.exception_handler(RaftError)
-async def failed(request: Request, error: RaftError) -> JSONResponse:
-    return JSONResponse({"detail": str(error)}, status_of(error))
-
-
-def status_of(error: RaftError) -> int:
-    if isinstance(error, Refused) and error.code in REFUSALS:
-        return REFUSALS[error.code]
-    if error.committed and not isinstance(error, ApplyError):
-        return 202  # the write succeeded, and only its return value is lost
-    if error.retryable:
-        return 503  # nothing was written, so a retry is safe
-    if error.committed is None:
-        return 504  # the write may or may not have happened
-    if isinstance(error, InvalidArgument):
-        return 400
-    return 500

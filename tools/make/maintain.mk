@@ -4,7 +4,7 @@
 
 UPGRADE ?= --upgrade
 COMPILE = $(BIN)/uv pip compile --system-certs --quiet --no-annotate --custom-compile-command "make lock"
-RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example limits pydantic s3 sqlalchemy testing tls,--extra $(extra)) pyproject.toml
+RESOLVE = $(COMPILE) $(foreach extra,apscheduler celery django example fastapi limits pydantic s3 sqlalchemy testing tls,--extra $(extra)) pyproject.toml
 
 lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the tools, with hashes (UPGRADE= keeps the current versions)
 	@$(call pip_install,$(VENV)) --constraint $(LOCK) uv

@@ -49,33 +49,6 @@ def test_the_fastapi_service_is_the_tested_example():
         assert GUIDE[directive] == EXAMPLE.code(directive)
 
 
-STATUSES = """
-from app import status_of
-from raftify_ffi import *
-
-errors = [
-    Refused(code="not_found"),
-    Refused(code="conflict"),
-    Refused(code="raftify.unique_violation"),
-    Refused(code="raftify.wrong_call"),
-    ResultLost("lost", committed=True),
-    Closed("closed", committed=True),
-    NoLeader("no leader", committed=False, retryable=True),
-    LeadershipLost("unknown", committed=None),
-    InvalidArgument("invalid", committed=False),
-    Refused(code="raftify.older_release", committed=False),
-]
-print(*map(status_of, errors))
-"""
-
-
-def test_errors_get_the_statuses_in_the_table(workspace):
-    pytest.importorskip("fastapi")
-    (workspace.directory / "statuses.py").write_text(STATUSES)
-    done = workspace.run("env NODE_ID=1 python statuses.py")
-    assert done.stdout == "404 409 409 422 202 202 503 504 400 500\n", done.stderr
-
-
 @pytest.mark.deep
 @pytest.mark.prints_traceback("DirectoryInUse")
 def test_a_second_web_server_for_one_node_is_told_to_be_a_client(workspace):
