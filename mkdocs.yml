@@ -20,9 +20,10 @@ nav:
       - 11. Maintain: maintain.md
       - 12. Guarantees: guarantees.md
   - Add-ons:
-      - Deterministic classes:
+      - Deterministic state machines:
           - guides/deterministic-classes.md
           - guides/class-versions.md
+          - guides/byte-stores.md
       - Coordinate processes:
           - kit/kit.md
           - kit/locks.md
@@ -49,7 +50,9 @@ nav:
       - Secure a cluster:
           - guides/secrets.md
           - guides/certificates.md
-      - Containers and backups:
+      - Operate a cluster:
+          - operations/membership.md
+          - operations/divergence.md
           - operations/containers.md
           - operations/custom-image.md
           - operations/continuous-backup.md

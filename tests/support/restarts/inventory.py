@@ -121,7 +121,7 @@ RECIPES = {
         "gunicorn",
     ),
     "embedding-daemon": Recipe(
-        KV | Page("docs/reference/limits/embedding.md").saved("daemon.py"),
+        KV | EMBEDDING.saved("daemon.py"),
         ["python daemon.py"],
         counters.tutorial,
         ready="",

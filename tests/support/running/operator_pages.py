@@ -5,11 +5,13 @@ from support.running.doc_examples import blocks, blocks_of
 
 DEPLOY = blocks(ROOT / "docs" / "deploy.md")
 MAINTAIN = blocks(ROOT / "docs" / "maintain.md")
-LIMITS = blocks_of("reference/limits", "tls.md", "disks-and-memory.md", "failover.md")
+LIMITS = blocks_of("reference/limits", "disks-and-memory.md")
+MEMBERSHIP = blocks_of("operations", "membership.md")
 RECIPES = blocks_of("guides", "certificates.md", "deployment-recipes.md", "scaling.md", "secrets.md")
 
 
 def code_of(directive: str) -> str:
     """Returns the text of the only block with this directive."""
-    (found,) = [block.text for block in DEPLOY + MAINTAIN + LIMITS + RECIPES if block.directive == directive]
+    pages = DEPLOY + MAINTAIN + LIMITS + MEMBERSHIP + RECIPES
+    (found,) = [block.text for block in pages if block.directive == directive]
     return found

@@ -2,8 +2,6 @@
 loop, and the client elsewhere: in threads, or in programs of their own."""
 
 import asyncio
-import json
-import shlex
 import signal
 import subprocess
 import sys
@@ -14,10 +12,8 @@ import pytest
 
 from raftify_ffi.testing import RaftClusters
 from support.harness import free_addrs
-from support.locations import ROOT
 from support.polling import TIMEOUT
 from support.running.child_environment import environment
-from support.running.doc_examples import blocks, three_in, workspace_in
 from support.running.processes import Process, run_command
 from support.state_machines.blocking_accounts import Accounts
 
@@ -195,18 +191,3 @@ async def test_a_cell_of_a_notebook_may_call(tmp_path: Path, raft_cluster: RaftC
     """
     done = await Program(tmp_path, cluster.addrs, text).run()
     assert done.stdout == "1\nbetween cells: InvalidArgument\n", done.stderr
-
-
-def test_the_programs_of_the_guide_do_what_it_says(tmp_path: Path) -> None:
-    page = {block.directive: block for block in blocks(ROOT / "docs" / "reference" / "limits" / "embedding.md")}
-    program, shell = page["save colours.py"], page["run beside the cluster"]
-    workspace = workspace_in(tmp_path)
-    (tmp_path / program.directive.removeprefix("save ")).write_text(workspace.adapt(program.text))
-    with three_in(workspace), workspace.start("python colours.py") as script:
-        assert [script.wait_for_line("") for _ in range(3)] == ["None", "red", "green"]
-        assert script.wait(TIMEOUT) == 0
-        for line, result in zip(shell.text.splitlines(), ["blue", {"colour": "red"}]):
-            done = run_command(shlex.split(workspace.adapt(line)), tmp_path, workspace.environment(), TIMEOUT)
-            assert done.returncode == 0, done.stderr
-            told = json.loads(done.stdout)
-            assert told == result or told.items() >= result.items()

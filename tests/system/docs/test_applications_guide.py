@@ -9,7 +9,7 @@ from support.polling import TIMEOUT
 from support.restarts.recipe import Page
 from support.running.doc_examples import blocks_of, workspace_in
 
-BLOCKS = blocks_of(".", "applications.md", "reference/limits/embedding.md", "guides/embedding-recipes.md")
+BLOCKS = blocks_of(".", "applications.md", "guides/embedding-recipes.md")
 GUIDE = {block.directive: block.text for block in BLOCKS if block.directive}
 PROGRAMS = ("shop.py", "app.py", "service.py", "join.py", "script.py", "daemon.py")
 EXAMPLE = Page("examples/fastapi/README.md")
@@ -20,7 +20,6 @@ ELSEWHERE = {
     "test_deploy.py": {"save web.py", "serve web.py", "save wsgi.py", "serve wsgi.py", "save server.py"},
     "test_flask_guide.py": {"save flask_node.py", "serve flask_node.py"},
     "test_live_page.py": {"save live.py", "serve live.py"},
-    "test_blocking_client.py": {"save colours.py", "run beside the cluster"},
 }
 
 

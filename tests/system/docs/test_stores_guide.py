@@ -21,7 +21,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarnin
 
 BLOCKS = [
     *blocks(ROOT / "docs" / "bytes-and-c.md"),
-    *blocks(ROOT / "docs" / "reference" / "limits" / "bytes-and-c.md"),
+    *blocks(ROOT / "docs" / "guides" / "byte-stores.md"),
     *blocks(ROOT / "examples" / "byte-stores.md"),
 ]
 GUIDE = [block for block in BLOCKS if block.language == "py"]
