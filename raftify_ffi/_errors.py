@@ -177,10 +177,10 @@ class NoLeader(RaftTimeout):
 
 @_status(-9)
 class ApplyError(RaftError):
-    """The store's `apply` raised an exception for this command.
+    """A command, a query or the store's `apply` raised an exception.
 
-    The command is committed, and the exception is its outcome on every node. If the exception came from a query, or
-    from a check before the command was logged, `committed` is False.
+    A datastore has undone the command, so `committed` is False. So it is for a query, and for a check before the command
+    was logged. Any other command is committed, and the exception is its outcome on every node.
     """
 
     #: The name of the exception's type, as reported by the node that applied the command.
@@ -222,8 +222,8 @@ class Refused(ApplyError):
     The caller gets the same exception. If a `Replicated` class raises a subclass and the caller has imported it, the
     caller gets that subclass with its JSON-serializable attributes. Its `__init__` is not called again.
 
-    `committed` is True if a command raised it, because the command is in the log. It is False if a query raised it, or
-    if the library rejected the call before it reached the log.
+    `committed` is False if a datastore's command or a query raised it, or if the library rejected the call before it
+    reached the log. It is True if any other command raised it, because that command is in the log.
 
     Args:
         message: The reason, for people to read. It is cut so that the whole refusal fits in 4,000 characters.

@@ -73,7 +73,7 @@ class LibraryFormat:
 
     #: The format in which commands are applied now.
     active: int
-    #: The index of the entry that activated it. 0 for format 1.
+    #: The index of the entry that activated it. 0 if no entry has.
     since_index: int = 0
     #: The newest format that each member supports, by its id. A member is missing if this node has
     #: not heard from it.

@@ -92,7 +92,7 @@ class StateMachine(Protocol):
       async, commands keep running while it awaits.
     - `state_size()` returns the size of the state in bytes, and is called after every batch of commands, so keep a
       running total. Together with `frees_space` it enables the state quota. Both must be synchronous. Once every
-      member has them, the cluster activates library format 2, and a store without them can no longer start there.
+      member has them, the cluster activates a new library format, and a store without them cannot start there.
     - `frees_space(command)` returns whether a command is accepted above the quota, such as a delete. It is called only
       on the leader. It must be synchronous, and must not change the state.
 

@@ -94,7 +94,7 @@ class Method[S, **P, R]:
 
 
 class Command[S, **P, R](Method[S, P, R]):
-    """A method decorated with `@command`. Pass it to `call` to run it on every node."""
+    """A method decorated with `@command`. Pass it to `call` to change the state."""
 
     what = "command"
 
@@ -156,8 +156,10 @@ def command(
     changed: int | tuple[int, ...] | None = None,
     frees_space: bool | Callable[..., object] = False,
 ) -> Any:
-    """Marks a method that changes the state. It is written to the log and runs on every node, so it must be
-    deterministic.
+    """Marks a method that changes the state.
+
+    In a `Datastore`, only the leader runs it. In any other class, every node does, so it must be deterministic. `since`,
+    `changed` and `frees_space` are only for such a class.
 
     Args:
         name: The command's name in the log. Set it to the old name when you rename the method.

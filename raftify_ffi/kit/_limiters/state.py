@@ -58,7 +58,7 @@ class LimiterInfo:
     """A rate limiter that is in use."""
 
     name: str
-    #: The rate and burst of the latest call. These and the permits are None if that call predates library format 2.
+    #: The rate and burst of the latest call. These and the permits are None if that call did not record them.
     rate: float | None
     burst: int | None
     #: How many permits could be taken now, and how many are reserved by waiters.

@@ -130,8 +130,8 @@ class QueueStats(NamedTuple):
     taken: int
     dead: int
     workers: int
-    #: When the oldest waiting job became ready, in seconds since 1970. None if no job is waiting, or the cluster is
-    #: still in library format 1.
+    #: When the oldest waiting job became ready, in seconds since 1970. None if no job is waiting, or the time is not
+    #: recorded.
     oldest_at: float | None
 
 
