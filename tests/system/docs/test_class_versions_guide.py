@@ -10,7 +10,7 @@ import pytest
 from support.running.cli_runner import answer
 from support.running.doc_examples import Workspace, blocks_of, patched, workspace_in
 
-GUIDE = blocks_of(".", "guides/class-versions.md", "reference/limits/versions.md")
+GUIDE = blocks_of("guides", "class-versions.md")
 REHEARSE = "raftify_cli rehearse --store hotel:Hotel --against deployed/hotel.py:Hotel -o table"
 
 
