@@ -282,6 +282,8 @@ def _choice_codec(info: seen.Type, on_unknown: OnUnknown) -> KeyCodec:
     def check(key: Any, version: int | None) -> None:
         """A release that lacks the value must raise the same text as one in which it is not active yet."""
         data = _encode_choice(key)
+        if data not in choices and isinstance(key, Enum) and running_format() >= STRICT_CONVERSION_FORMAT:
+            raise TypeError(f"{type(key).__name__}.{key.name} is not a value of its type")
         if data not in choices or (version is not None and added_in[data] > version):
             raise TypeError(f"{_decode_choice(data)!r:.100} is not a value of its type in this version of the class")
 

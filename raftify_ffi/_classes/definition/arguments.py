@@ -19,6 +19,7 @@ from ..._formats import (
 from ..._util.canonical import encode, ordered
 from ..._util.large_values import SMALL_SIZE, TEXT_TYPES, TOO_DEEP, check_room, size_of
 from ..._util.stored_objects import combined
+from ..._util.wrapped_values import wrapper_name
 from ..._values.codec.coders import converter, decoder, encoder, safe_encoder
 from ..._values.codec.compare import identical, loss
 from ..._values.codec.complete import CompletenessCheck
@@ -26,6 +27,7 @@ from ..._values.codec.foreign_defaults import with_foreign_defaults
 from ..._values.codec.json_values import JsonValues
 from ..._values.codec.lossless import LosslessEncoder
 from ..._values.codec.rebuilding import without_frozendicts, without_numpy_numbers
+from ..._values.codec.unknown_members import unknown_members
 from ..._values.codec.validation import check_shape, compare_shapes, contents, keeps_shape
 from ..._values.codec.value_codec import has_offsets, is_exact
 from ..._values.codec.zones import EXACT_TIMES, encode_with_offsets
@@ -128,13 +130,23 @@ class ArgumentCodec:
         """Converts the arguments to their declared types. Raises if one of them would lose data."""
         size = size_of(call)
         check_room(size)
-        if not replays_format_before(STRICT_CONVERSION_FORMAT):
-            if not size:
-                raise ValueError(f"an argument is invalid, because {TOO_DEEP}")
-            call = without_frozendicts(call)
-            for name, json in self._json.items():
-                json.check(getattr(call, name), name)
+        if replays_format_before(STRICT_CONVERSION_FORMAT):
+            return self._encode_converted(call)
 
+        if not size:
+            raise ValueError(f"an argument is invalid, because {TOO_DEEP}")
+        call = without_frozendicts(call)
+        for name, json in self._json.items():
+            json.check(getattr(call, name), name)
+        try:
+            return self._encode_converted(call)
+        except msgspec.ValidationError:
+            for name, kind in self._kinds.items():
+                for problem in unknown_members(kind.info, getattr(call, name), name):
+                    raise msgspec.ValidationError(problem) from None
+            raise
+
+    def _encode_converted(self, call: Any) -> bytes:
         may_have_zones = self._has_times and not replays_format_before(ZONED_CALL_FORMAT)
         if may_have_zones and EXACT_TIMES.is_needed(contents(call)):
             return self._convert_with_zones(without_numpy_numbers(call))
@@ -147,8 +159,7 @@ class ArgumentCodec:
         )
         read = self._decode_own(data)
 
-        compared = list(zip(self._kinds.values(), _values_of(call), _values_of(read)))
-        if all(kind.scalar or identical(value, decoded) for kind, value, decoded in compared):
+        if all(map(_is_sent_as_is, self._kinds.values(), _values_of(call), _values_of(read))):
             return data
 
         self._reject_loss(call, read)
@@ -229,6 +240,11 @@ class ArgumentCodec:
         again = self._encode_small(read)
         check_shape(data, read, again)
         return self._decode(again)  # converts times to UTC, and reapplies `__post_init__`
+
+
+def _is_sent_as_is(kind: Kind, value: Any, decoded: Any) -> bool:
+    """The nodes convert a scalar. The encoder may have unwrapped a secret, which must not become a plain string."""
+    return (kind.scalar and wrapper_name(type(value)) is None) or identical(value, decoded)
 
 
 def _accepts_slots(state: Any) -> bool:

@@ -42,6 +42,9 @@ class DeclaredIndexes:
             marker.fields: [getter_for(self._fields[name].path, has_attributes) for name in marker.fields]
             for marker in markers
         }
+        self._enum_members = {
+            marker.fields: [self._fields[name].enum_members for name in marker.fields] for marker in markers
+        }
         self._definitions = self._definitions_for(members)
 
     def type_of(self, name: str) -> list[Member]:
@@ -76,7 +79,7 @@ class DeclaredIndexes:
     def view(self, table: Table[Any, Any], fields: tuple[str, ...]) -> TableIndexView:
         for definition in self._definitions:
             if definition.fields == fields:
-                return TableIndexView(table, definition, self._getters[fields])
+                return TableIndexView(table, definition, self._getters[fields], self._enum_members[fields])
 
         declared = " or ".join(f"by({quoted(marker.fields)})" for marker in self.markers)
         raise TypeError(

@@ -5,10 +5,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import inspect as seen
 
+from ..._values.types.declared_members import Members, members_held_as_values, members_in
 from ..._values.types.records import class_of
 from ..._values.types.renamed_types import as_stored
 from ..._values.types.stored_types import RECORD, Member, type_text
-from ..._values.types.type_info import flattened
+from ..._values.types.type_info import ModelType, flattened
 from ..state.schema import members_of
 from .row_reader import FieldPath
 from .sort_keys import ValueCodec, value_codec
@@ -27,6 +28,8 @@ class IndexedField(NamedTuple):
     #: The types that it has in any of the records.
     type: list[Member]
     codec: ValueCodec
+    #: The members of its enums, whose values are all that the index has.
+    enum_members: Members
 
     def places_in(self, members: list[Member]) -> Iterator[Any]:
         """Yields the position in an array and the default, for each field on the path through a stored type."""
@@ -45,9 +48,13 @@ def indexed_field(where: str, row: seen.Type, name: str) -> IndexedField:
     types, stored_path, is_optional = [as_stored(row)], [], []
     for depth in range(len(path)):
         fields = _fields_at(where, types, path[: depth + 1])
-        types = [field.type for field in fields]
+        records, types = types, [field.type for field in fields]
         stored_path.append(fields[0].encode_name)
         is_optional.append(not all(field.required for field in fields))
+
+    enum_members = [member for info in types for member in members_in(info)]
+    for record in (one for info in records for one in flattened(info) if isinstance(one, ModelType)):
+        enum_members += members_held_as_values(record.cls).get(path[-1], ())
 
     members: list[Member] = []
     for info in types:
@@ -58,7 +65,7 @@ def indexed_field(where: str, row: seen.Type, name: str) -> IndexedField:
         raise TypeError(
             f"{where} names {name}, which is {type_text(members)}; an indexed field must be {_SUPPORTED_TYPES}"
         ) from None
-    return IndexedField(path, tuple(stored_path), tuple(is_optional), members, codec)
+    return IndexedField(path, tuple(stored_path), tuple(is_optional), members, codec, tuple(enum_members))
 
 
 def path_of(row: seen.Type, name: str) -> FieldPath:

@@ -1,15 +1,18 @@
 """Looks rows up by an index, for the application."""
 
 from collections.abc import Iterator
+from enum import Enum
 from typing import Any
 
 from msgspec import UNSET
 
 from ..._context.moment import RUNNING, replays_format_before
-from ..._formats import COMPARED_BOUND_FORMAT
+from ..._formats import COMPARED_BOUND_FORMAT, STRICT_CONVERSION_FORMAT
 from ..._tables.index_markers import quoted
 from ..._tables.index_view import IndexView, Prefix
 from ..._tables.typed import Table
+from ..._values.codec.compare import confused_member
+from ..._values.types.declared_members import Members
 from .bounds import Bounds, Range, intersection, scan_ranges
 from .held_rows import Getter, HeldRows
 from .index_entries import IndexDefinition, IndexEntries, TableIndexes
@@ -20,13 +23,16 @@ from .unique import existing_duplicates
 class TableIndexView(IndexView[Any, Any]):
     """It keeps no index, because a command's lookups use the draft's indexes."""
 
-    __slots__ = ("_definition", "_fields", "_getters", "_table")
+    __slots__ = ("_definition", "_enum_members", "_fields", "_getters", "_table")
 
-    def __init__(self, table: Table[Any, Any], definition: IndexDefinition, getters: list[Getter]) -> None:
+    def __init__(
+        self, table: Table[Any, Any], definition: IndexDefinition, getters: list[Getter], enum_members: list[Members]
+    ) -> None:
         self._table = table
         self._definition = definition
         self._fields = definition.fields
         self._getters = getters
+        self._enum_members = enum_members
 
     def __repr__(self) -> str:
         return f"{self._table._type.where}.by({quoted(self._fields)})"
@@ -134,8 +140,12 @@ class TableIndexView(IndexView[Any, Any]):
             raise TypeError(f"invalid {what} for {self!r}: it has {len(values)} values, which is more than its fields")
 
         scalars = []
-        for name, codec, value in zip(self._fields, self._definition.reader.codecs, values):
+        for name, codec, members, value in zip(
+            self._fields, self._definition.reader.codecs, self._enum_members, values
+        ):
             try:
+                if members and not replays_format_before(STRICT_CONVERSION_FORMAT):
+                    _reject_other_enums(value, members)
                 scalars += scalars_of(codec, value, _encode_argument)
             except TypeError as error:
                 raise self._invalid(what, name, error) from None
@@ -226,6 +236,15 @@ class TableIndexView(IndexView[Any, Any]):
         assert data is not None
         changes = RUNNING.changes
         return table._type.decode(data) if changes is None else changes.read(table, key, data)
+
+
+def _reject_other_enums(value: Any, members: Members) -> None:
+    if isinstance(value, Enum):
+        if changed := confused_member(value, members):
+            raise TypeError(changed)
+    elif isinstance(value, tuple):
+        for item in value:
+            _reject_other_enums(item, members)
 
 
 def _encode_argument(codec: ValueCodec, value: Any) -> bytes:

@@ -7,6 +7,7 @@ the real objects. It does not visit the values that contain no model.
 """
 
 import functools
+import re
 import typing
 from collections.abc import Callable
 from typing import Annotated, Any, Final, NamedTuple, Union
@@ -31,6 +32,7 @@ from ..types.type_info import (
     constraints,
     flattened,
     needs_stand_ins,
+    objects_in,
     rebuilt,
     type_info,
 )
@@ -43,6 +45,8 @@ Decode = Callable[[Any], Any]
 _Build = Callable[[Any], Any]
 
 _values_of: Final = msgspec.structs.astuple
+#: The strings that msgspec's errors quote: a wrong choice or tag. The path of the value may follow.
+_QUOTED_STRING: Final = re.compile(r"""(Invalid (?:enum )?value) ['"](?:.*(?= - at `)|.*)""", re.DOTALL)
 
 
 def _encode_model(value: Any) -> Any:
@@ -89,7 +93,7 @@ def decoder(annotation: Any, info: seen.Type | None = None, *, strict: bool = Tr
         return msgpack.Decoder(resolved(annotation), strict=strict).decode
 
     stand_in, build = _Planner(is_call).plan(info)
-    return _with_build(msgpack.Decoder(stand_in, strict=strict).decode, build)
+    return hiding_secrets(info, _with_build(msgpack.Decoder(stand_in, strict=strict).decode, build))
 
 
 def converter(annotation: Any, info: seen.Type) -> Decode:
@@ -98,14 +102,29 @@ def converter(annotation: Any, info: seen.Type) -> Decode:
         return _converter_to(resolved(annotation))
 
     stand_in, build = _Planner(is_call=False).plan(info)
-    return _with_build(_converter_to(stand_in), build)
+    return hiding_secrets(info, _with_build(_converter_to(stand_in), build))
 
 
 def builtins_converter(info: seen.Type, builtin_types: tuple[type, ...]) -> Decode:
     """Reverses `msgspec.to_builtins` with `str_keys`. A model may lack any field that has a default."""
     stand_in, build = _Planner(is_call=False, calls_factories=True).plan(info)
     convert = _converter_to(stand_in, builtin_types=builtin_types, str_keys=True)
-    return convert if build is None else _with_build(convert, build)
+    return convert if build is None else hiding_secrets(info, _with_build(convert, build))
+
+
+def hiding_secrets(info: seen.Type, decode: Decode) -> Decode:
+    """If the encoder of a type unwraps secrets, any string in its data may be a misplaced one, so errors quote none."""
+    if not isinstance(objects_in(info), StoredObjects):
+        return decode
+
+    def decode_quietly(data: Any) -> Any:
+        try:
+            return decode(data)
+        except msgspec.ValidationError as error:
+            text = _QUOTED_STRING.sub(r"\1, which is hidden because it may be a secret", str(error))
+        raise msgspec.ValidationError(text)
+
+    return decode_quietly
 
 
 def _converter_to(annotation: Any, **options: Any) -> Decode:

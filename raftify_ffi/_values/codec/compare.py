@@ -26,6 +26,7 @@ from ..._util.models import allows_extra, generic_origin, is_model, model_field_
 from ..._util.numpy_numbers import encode_numpy, without_numpy
 from ..._util.stored_objects import StoredObjects
 from ..._util.wrapped_values import wrapper_name
+from ..types.declared_members import Members, members_held_as_values
 from ..types.defaults import is_constant_factory
 from ..types.model_fields import model_fields
 from ..types.table_types import UnpackedTable
@@ -128,6 +129,12 @@ def _is_same_member(member: enum.Enum, declared: enum.Enum) -> bool:
     return named is declared
 
 
+def confused_member(member: enum.Enum, declared: Members) -> str:
+    """Like `changed_meaning`, where only the member's value is compared with these."""
+    changes = [changed_meaning(member, one) for one in declared if one.value == member.value]
+    return changes[0] if changes and all(changes) else ""
+
+
 def attribute_difference(record: Any, restored: Any) -> str:
     """Like `difference`, but only for the attributes of two records that are not fields."""
     return next(_Walk(exact=True).attributes(record, restored), "")
@@ -217,28 +224,32 @@ def _extra_attributes(record: Any) -> dict[str, Any]:
     return found | undeclared_attributes(record) if is_model_class(cls) else found
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
 class _Walk:
     """The slow path, which visits each value and yields a description of each difference."""
 
-    def __init__(self, exact: bool, checks_meaning: bool = False) -> None:
-        self._exact = exact
-        self._checks_meaning = checks_meaning
+    exact: bool
+    checks_meaning: bool = False
+    #: Within a field of a model: the members whose values it holds.
+    members: Members = ()
+    #: The model, the field's name and its value, unless a dict stands for the model.
+    field: tuple[Any, str, Any] | None = None
 
     def compare(self, value: Any, decoded: Any) -> Iterator[str]:
         value = value.copy() if isinstance(value, UnpackedTable) else without_numpy(value)
-        if _has_other_class(value, decoded) and (self._exact or _loses_its_class(value, decoded)):
+        if _has_other_class(value, decoded) and (self.exact or _loses_its_class(value, decoded)):
             yield _changed(value, decoded)
         elif type(decoded) is frozendict and isinstance(value, (dict, frozendict)):
             yield from self.compare(dict(value), dict(decoded))
-        elif self._checks_meaning and (changed := changed_meaning(value, decoded)):
+        elif self.checks_meaning and (changed := self._changed_meaning(value, decoded)):
             yield changed
         elif (decoded_entries := _entries(decoded)) is not None and (entries := _entries(value)) is not None:
             if isinstance(value, dict) and isinstance(decoded, dict) and len(value) == len(decoded):
                 yield from self._dicts(value, decoded)
             else:
-                yield from self._named(value, entries, decoded_entries)
+                yield from self._named(value, entries, type(decoded), decoded_entries)
             yield from self.attributes(value, decoded)
-            if self._exact and is_model_class(type(value)):
+            if self.exact and is_model_class(type(value)):
                 yield from _fields_set_changes(value, decoded)
         elif isinstance(value, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
             yield from self._items(value, decoded)
@@ -251,19 +262,42 @@ class _Walk:
             yield from self.compare(key, decoded_key)
             yield from self.compare(item, decoded_item)
 
-    def _named(self, value: Any, entries: dict[Any, Any], decoded: dict[Any, Any]) -> Iterator[str]:
+    def _changed_meaning(self, value: Any, decoded: Any) -> str:
+        if isinstance(value, enum.Enum) and not isinstance(decoded, enum.Enum):
+            return confused_member(value, self.members)
+        if type(value) in (str, bytes) and (name := wrapper_name(type(decoded))) and self._may_be_validated():
+            return (
+                f"{_changed(value, decoded)}; write `{name}(value)`, or if a validator converts it, declare the field as "
+                f"{type(value).__name__}"
+            )
+        return changed_meaning(value, decoded)
+
+    def _may_be_validated(self) -> bool:
+        """Whether a validator may have given the value its class. pydantic does not validate a default."""
+        return self.field is not None and not _is_default(*self.field)
+
+    def _for_field(self, record: Any, declared: Any, name: Any, item: Any) -> _Walk:
+        if not (self.checks_meaning and is_model_class(declared)):
+            return self
+        field = (record, name, item) if is_model_class(type(record)) else None
+        return _Walk(self.exact, self.checks_meaning, members_held_as_values(declared).get(name, ()), field)
+
+    def _named(
+        self, value: Any, entries: dict[Any, Any], declared: type[Any], decoded: dict[Any, Any]
+    ) -> Iterator[str]:
         for name, item in entries.items():
             if name in decoded:
-                yield from (f"{found}, in {_member(value, name)}" for found in self.compare(item, decoded[name]))
+                walk = self._for_field(value, declared, name, item)
+                yield from (f"{found}, in {_member(value, name)}" for found in walk.compare(item, decoded[name]))
             elif not _is_default(value, name, item):
                 yield f"{_member(value, name)}, which the declared type does not have and which would be lost"
 
     def _items(self, value: Any, decoded: Any) -> Iterator[str]:
         if isinstance(decoded, SETS):
-            if self._checks_meaning and (pairs := _paired_by_encoding(value, decoded)):
+            if self.checks_meaning and (pairs := _paired_by_encoding(value, decoded)):
                 yield from chain.from_iterable(starmap(self.compare, pairs))
                 return
-            if not self._exact:
+            if not self.exact:
                 value = {_sort_key(one): one for one in value}.values()  # a list may repeat an item
             value, decoded = sorted(value, key=_sort_key), sorted(decoded, key=_sort_key)
         # A conversion may fill in the defaults of a NamedTuple.
@@ -276,7 +310,7 @@ class _Walk:
         if type(value).__module__ in ("builtins", "collections"):
             return
         mine, theirs = _extra_attributes(value), _extra_attributes(decoded)
-        for name in [*mine, *(theirs if self._exact else ())]:
+        for name in [*mine, *(theirs if self.exact else ())]:
             if _attribute_differs(mine.get(name, _MISSING), theirs.get(name, _MISSING)):
                 yield f"the attribute {type(value).__name__}.{name}, which is not a field and would not be stored"
 
@@ -285,7 +319,7 @@ class _Walk:
         if type(value) is not kind:
             return _converts_to(value, decoded)
         if kind is datetime or kind is time:
-            return _clock(value, self._exact) == _clock(decoded, self._exact)
+            return _clock(value, self.exact) == _clock(decoded, self.exact)
         return _encode(value) == _encode(decoded) if kind is float or kind is Decimal else bool(value == decoded)
 
 

@@ -1,11 +1,11 @@
 """Lets a model in an argument hold a default that is no value of its field's type, as in `closed: datetime = ""`.
 
-pydantic does not validate defaults. The type's text stays as it is, so only the decoder of arguments knows about them.
+pydantic does not validate defaults. The type's text stays as it is, so only the decoder of arguments accepts them.
 """
 
 import copy
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
@@ -14,9 +14,10 @@ from msgspec import inspect as seen
 from ..._context.moment import replays_format_before
 from ..._formats import OBJECT_TYPES_FORMAT
 from ..types.converted_types import LoadedType
-from ..types.defaults import constant_default, encode_default
+from ..types.defaults import constant_default, encode_default, equals_default
 from ..types.type_info import ModelType, all_types, annotation_of
-from .coders import Decode, converter, decoder
+from .coders import Decode, converter, decoder, hiding_secrets
+from .validation import contents
 
 
 def with_foreign_defaults(info: seen.Type, decoder_for: Callable[[seen.Type], Decode]) -> Decode:
@@ -26,7 +27,7 @@ def with_foreign_defaults(info: seen.Type, decoder_for: Callable[[seen.Type], De
     @functools.cache
     def get_fallback() -> Decode | None:
         widened = _widened(info)
-        return None if widened is None else decoder_for(widened)
+        return None if widened is None else hiding_secrets(info, decoder_for(widened))
 
     def decode_with_fallback(data: Any) -> Any:
         try:
@@ -38,6 +39,24 @@ def with_foreign_defaults(info: seen.Type, decoder_for: Callable[[seen.Type], De
 
     has_defaults = any(_default_of(field) is not None for field in _model_fields_in(info))
     return decode_with_fallback if has_defaults else decode
+
+
+class ForeignDefaults:
+    """Explains why a row or a result cannot hold such a default."""
+
+    def __init__(self, info: seen.Type) -> None:
+        models = [one for one in all_types(info) if isinstance(one, ModelType)]
+        self._fields = {one.cls: fields for one in models if (fields := list(filter(_has_foreign_default, one.fields)))}
+
+    def problems(self, value: Any) -> Iterator[str]:
+        for cls, models in contents(value) if self._fields else ():
+            for field in self._fields.get(cls, ()):
+                default = _default_of(field)
+                if any(equals_default(vars(one).get(field.name), default) for one in models):
+                    yield (
+                        f"{cls.__name__}.{field.name} holds its default {default!r:.100}, which is not a value of its "
+                        "type; assign one, or declare the field with `| None = None`"
+                    )
 
 
 def _widened(info: seen.Type) -> seen.Type | None:

@@ -10,22 +10,22 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
-import msgspec
 from msgspec import inspect as seen
 
 from ..._util.canonical import SETS
 from ..._util.numpy_numbers import without_numpy
 from ..types.converted_types import DefaultAsJson
-from ..types.json_type import MAX_DEPTH, JsonType
-from ..types.records import class_of
-from ..types.type_info import ModelType, all_types, bare
+from ..types.json_type import MAX_DEPTH
+from ..types.type_info import all_types, bare
 from .compare import field_names, is_model_class
+from .item_types import is_json, member_for, step_to, type_of_item
 from .rebuilding import with_items
 
 #: Takes a value and its place, such as `['tags'][0]`, and returns the value to use instead.
 _Visit = Callable[[Any, str], Any]
 
 _SCALARS: Final = (type(None), int, float, str)
+_PARAMETER_ADVICE: Final = "A datastore ignores the default of a type parameter, so give the class its type argument"
 #: How to write a value as JSON, by its class.
 _ADVICE: Final[list[tuple[Any, str]]] = [
     ((UUID, Decimal), "str(value)"),
@@ -42,7 +42,7 @@ class JsonValues:
 
     def __init__(self, info: seen.Type) -> None:
         self._info = info
-        self._with_json = {id(one) for one in all_types(info) if any(map(_is_json, all_types(one)))}
+        self._with_json = {id(one) for one in all_types(info) if any(map(is_json, all_types(one)))}
 
     def check(self, value: Any, place: str = "") -> None:
         """Raises `TypeError` unless each of them would be restored as an equal value."""
@@ -63,72 +63,32 @@ class JsonValues:
     def _visit(self, info: seen.Type, value: Any, place: str, visit: _Visit, visit_key: _Visit) -> Any:
         if id(info) not in self._with_json:
             return value
-        member = _member_for(info, value)
-        if member is None or (isinstance(member, DefaultAsJson) and isinstance(value, member.default)):
+        member = member_for(info, value)
+        if member is None:
             return value
-        if _is_json(member):
-            return visit(value, place)
+        if is_json(member):
+            try:
+                return visit(value, place)
+            except TypeError as error:
+                if isinstance(member, DefaultAsJson):
+                    raise TypeError(f"{error}. {_PARAMETER_ADVICE}") from None
+                raise
 
         has_json_keys = isinstance(member, seen.DictType) and _is_json_object(member)
 
         def visit_item(key: Any, item: Any) -> Any:
             if has_json_keys:
                 visit_key(key, place)
-            inner = _type_of_item(member, value, key)
+            inner = type_of_item(member, value, key)
             if inner is None:
                 return item
-            step = f"[{key!r}]" if isinstance(value, (dict, list, tuple)) else f".{key}"
-            return self._visit(inner, item, place + step, visit, visit_key)
+            return self._visit(inner, item, place + step_to(value, key), visit, visit_key)
 
         return with_items(value, visit_item)
 
 
-def _is_json(info: seen.Type) -> bool:
-    return isinstance(getattr(info, "cls", None), JsonType)
-
-
 def _is_json_object(info: seen.DictType) -> bool:
-    return isinstance(bare(info.key_type), seen.StrType) and _is_json(bare(info.value_type))
-
-
-def _is_array(info: Any) -> bool:
-    arrays = (seen.CollectionType, seen.TupleType, seen.NamedTupleType)
-    return isinstance(info, arrays) or getattr(info, "array_like", False)
-
-
-def _member_for(info: seen.Type, value: Any) -> Any:
-    """Returns the member of a union that would decode the value. Only tags distinguish two maps, or two arrays."""
-    info = bare(info)
-    if isinstance(info, seen.UnionType):
-        return next(filter(None, (_member_for(one, value) for one in info.types)), None)
-    if _is_json(info):
-        return info
-
-    if isinstance(value, msgspec.Struct):
-        config = value.__struct_config__
-        has_other_tag = config.tag is not None and getattr(info, "tag", None) not in (None, config.tag)
-        is_array = config.array_like
-    else:
-        is_tagged_model = isinstance(info, ModelType) and info.tag is not None
-        has_other_tag = is_tagged_model and is_model_class(type(value)) and not isinstance(value, class_of(info))
-        is_array = isinstance(value, (list, tuple))
-
-    is_container = _is_array(info) or isinstance(info, seen.DictType) or hasattr(info, "fields")
-    return info if is_container and _is_array(info) == is_array and not has_other_tag else None
-
-
-def _type_of_item(info: Any, value: Any, key: Any) -> seen.Type | None:
-    if isinstance(info, seen.DictType):
-        return info.value_type
-    if isinstance(info, seen.CollectionType):
-        return info.item_type
-    if isinstance(value, (list, tuple)):
-        types = info.item_types if isinstance(info, seen.TupleType) else [one.type for one in info.fields]
-        return types[key] if key < len(types) else None
-
-    is_encoded_name = isinstance(value, dict)
-    fields = getattr(info, "fields", ())
-    return next((one.type for one in fields if key == (one.encode_name if is_encoded_name else one.name)), None)
+    return isinstance(bare(info.key_type), seen.StrType) and is_json(bare(info.value_type))
 
 
 def _checked(value: Any, place: str, depth: int = 0) -> Any:

@@ -280,9 +280,10 @@ def _exact_members(info: MemberLiteral) -> tuple[Any, ...]:
 
 def _wrapped_test(info: WrappedType) -> _Test:
     (stored_class,) = info.stored_classes
+    cls: Any = str if info.to_text else info.cls
 
     def is_restored(value: Any) -> int:
-        if not isinstance(value, info.cls):
+        if not isinstance(value, cls):
             return 0
         stored = value.value if stored_class is int else unwrapped(value)
         try:

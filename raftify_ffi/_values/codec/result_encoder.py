@@ -15,9 +15,11 @@ from ..types.annotations import Kind
 from ..types.table_types import TableBacked
 from .coders import Decode, safe_encoder
 from .compare import identical, loss
+from .foreign_defaults import ForeignDefaults
 from .json_values import JsonValues
 from .rebuilding import without_frozendicts, without_numpy_numbers
 from .renaming import Renaming
+from .unknown_members import unknown_members
 from .validation import contents
 from .value_codec import Codec, is_exact, types_in
 from .zoned_decoder import ZonedDecoder
@@ -70,7 +72,20 @@ class ResultEncoder:
 
         if is_checked:
             value = self._prepared(value)
-        return self._convert_with_times(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
+        try:
+            return self._convert_with_times(value, state is None or state.__dict__[RESERVED_ATTRIBUTE]._strict)
+        except msgspec.ValidationError:
+            if is_checked and (problem := self._explain(value)):
+                raise msgspec.ValidationError(problem) from None
+            raise
+
+    def _explain(self, value: Any) -> str:
+        """Describes what the decoder's error would not. The choice does not depend on the order of a set."""
+        return min([*self._foreign_defaults.problems(value), *unknown_members(self._kind.info, value)], default="")
+
+    @cached_property
+    def _foreign_defaults(self) -> ForeignDefaults:
+        return ForeignDefaults(self._kind.info)
 
     def _prepared(self, value: Any) -> Any:
         value = without_frozendicts(value)

@@ -4,18 +4,12 @@ import enum
 import functools
 import typing
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from datetime import date, timedelta
-from decimal import Decimal
-from typing import Annotated, Any, Final, Literal, Union
-from uuid import UUID
+from typing import Any, Final, Literal, Union
 
-import msgspec
 from msgspec import inspect as seen
 
-from ..._util.wrapped_values import URL_NAMES, parse_url, wrapper_name
-from .json_type import Json
-from .resolving import PARAMETER_DEFAULT, union_members, without_alias
+from ..._util.wrapped_values import PATH_NAME, URL_NAMES, parse_url, wrapper_name
+from .resolving import union_members, with_metadata, without_alias, without_metadata
 from .type_text import FLAG_NAME, WRAPPED_TYPES
 
 #: The key in `Meta.extra` that makes `Any` mean `Json` within a type (`any_as_json.py`).
@@ -34,10 +28,12 @@ class WrappedType(seen.Type):
     cls: Any
     #: Its name in stored types.
     name: str
+    #: `AfterValidator(str)`, if the annotation has it. The values are strings then.
+    to_text: Any = None
 
     @property
     def annotation(self) -> Any:
-        return self.cls
+        return with_metadata(self.cls, [self.to_text] if self.to_text else [])
 
     @property
     def stored_classes(self) -> set[type]:
@@ -45,13 +41,10 @@ class WrappedType(seen.Type):
 
     def load(self, stored: Any) -> Any:
         """Raises `ValueError` if the class has no such value."""
-        if self.name in URL_NAMES:
-            return parse_url(self.cls, stored)
-
-        value = self.cls(stored)
+        value = parse_url(self.cls, stored) if self.name in URL_NAMES else self.cls(stored)
         if self.name == FLAG_NAME and getattr(value, "value", None) != stored:  # its `boundary` drops unknown bits
             raise ValueError(f"{stored} is not a valid {self.cls.__name__}")
-        return value
+        return str(value) if self.to_text else value
 
 
 class MemberLiteral(seen.LiteralType):
@@ -81,24 +74,7 @@ class MemberLiteral(seen.LiteralType):
 
 
 class DefaultAsJson(JsonFromAny):
-    """A datastore's type parameter without an argument. Its stored type is `Json`, but its default is restored."""
-
-    default: type
-
-    @property
-    def annotation(self) -> Any:
-        return Annotated[self.default, msgspec.Meta(extra={PARAMETER_DEFAULT: True, ANY_IS_JSON: True})]
-
-    @property
-    def stored_classes(self) -> set[type]:
-        return {str, int} if issubclass(self.default, enum.Enum) else {str}
-
-    def load(self, stored: Any) -> Any:
-        """A row may hold any other JSON."""
-        if type(stored) in self.stored_classes:
-            with suppress(msgspec.ValidationError):
-                return msgspec.convert(stored, self.default)
-        return stored
+    """A datastore's type parameter without an argument. Rows may hold any JSON there, so its default does not count."""
 
 
 class LoadedType(seen.CustomType):
@@ -107,23 +83,12 @@ class LoadedType(seen.CustomType):
     load: Load
 
 
-ConvertedType = WrappedType | MemberLiteral | DefaultAsJson
-
-#: The types whose encoding is valid JSON, but is not decoded as such.
-_TEXT_TYPES: Final = {
-    seen.DecimalType: Decimal,
-    seen.UUIDType: UUID,
-    seen.DateType: date,
-    seen.TimeDeltaType: timedelta,
-}
+ConvertedType = WrappedType | MemberLiteral
 
 
-def default_as_json(default: seen.Type) -> JsonFromAny:
-    cls = default.cls if isinstance(default, seen.EnumType) else _TEXT_TYPES.get(type(default))
-    return JsonFromAny(Json) if cls is None else DefaultAsJson(Json, cls)
-
-
-def converted_type(annotation: Any) -> WrappedType | MemberLiteral | None:
+def converted_type(annotation: Any) -> ConvertedType | None:
+    if (text := text_type(annotation)) is not None:
+        return text
     if isinstance(annotation, type):
         name = FLAG_NAME if issubclass(annotation, enum.Flag) else wrapper_name(annotation)
         return None if name is None else WrappedType(annotation, name)
@@ -132,6 +97,17 @@ def converted_type(annotation: Any) -> WrappedType | MemberLiteral | None:
     if not any(isinstance(one, enum.Enum) for one in members):
         return None
     return MemberLiteral(tuple(map(_stored, members)), members)
+
+
+def text_type(annotation: Any) -> WrappedType | None:
+    """Recognizes a URL or a path that pydantic turns into a string: `Annotated[HttpUrl, AfterValidator(str)]`."""
+    cls = without_metadata(annotation)
+    name = wrapper_name(cls) if isinstance(cls, type) else None
+    if name is None or name not in (*URL_NAMES, PATH_NAME):
+        return None
+
+    validators = (one for one in getattr(annotation, "__metadata__", ()) if type(one).__name__ == "AfterValidator")
+    return next((WrappedType(cls, name, one) for one in validators if one.func is str), None)
 
 
 def with_merged_enums(union: Any) -> Any:

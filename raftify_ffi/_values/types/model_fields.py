@@ -16,6 +16,7 @@ import msgspec
 lazy import pydantic
 
 from ..._util.models import EXTRA_FIELD, allows_extra
+from .converted_types import text_type
 from .defaults import is_constant_factory
 from .generics import filled
 from .json_type import Json
@@ -176,7 +177,8 @@ class FieldTranslator:
         overridden = {name for name in limits for one in own if getattr(one, name, None) is not None}
         limits = {name: limit for name, limit in limits.items() if name not in overridden}
 
-        inner = self.translate(annotation.__origin__, limits)
+        text = text_type(annotation)
+        inner = self.translate(annotation.__origin__, limits) if text is None else text.annotation
         return with_metadata(inner, own)
 
     def _union(self, annotation: Any, limits: _Limits) -> Any:

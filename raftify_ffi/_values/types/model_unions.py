@@ -1,10 +1,13 @@
 """Tells the models of a union apart, as a tag does for Structs."""
 
+import dataclasses
 import enum
 import typing
+from collections.abc import Mapping
 from typing import Any, Literal
 
 from ..._util.models import MODEL_KEY, is_model, model_tag
+from .json_type import JsonType
 from .model_fields import model_fields
 from .resolving import union_members, without_metadata
 from .stored_as import marked_names
@@ -40,6 +43,23 @@ def tags_of(union: Any) -> dict[type, Tag]:
             f'them apart; add `{MODEL_KEY} = "OtherName"` to one of the classes'
         )
     return tags
+
+
+def reject_maps_beside_models(union: Any) -> None:
+    """Only models and Structs can have a tag."""
+    members = [typing.get_origin(one) or one for one in map(without_metadata, union_members(union))]
+    models, maps = list(filter(is_model, members)), list(filter(_is_untagged_map, members))
+    if models and maps:
+        raise TypeError(
+            f"{models[0].__name__} and {maps[0].__name__} are both stored as maps, so they could not be told apart in a "
+            "union; keep only one of them, or declare an optional field for each"
+        )
+
+
+def _is_untagged_map(cls: Any) -> bool:
+    if not isinstance(cls, type) or is_model(cls):
+        return False
+    return issubclass(cls, Mapping) or dataclasses.is_dataclass(cls) or isinstance(cls, JsonType)
 
 
 def _union_text(models: list[type]) -> str:

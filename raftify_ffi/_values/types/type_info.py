@@ -15,20 +15,27 @@ from ..._util.stored_objects import Objects, StoredObjects
 from .converted_types import (
     ANY_IS_JSON,
     ConvertedType,
+    DefaultAsJson,
     JsonFromAny,
     LoadedType,
-    MemberLiteral,
     WrappedType,
     converted_type,
-    default_as_json,
     reject_ambiguous,
     with_merged_enums,
 )
 from .json_type import Json
 from .model_fields import FieldTranslator, is_fixed_tuple, model_fields, prepare_model
-from .model_unions import Tag, tags_of
+from .model_unions import Tag, reject_maps_beside_models, tags_of
 from .record_hints import is_record, mirror_of, record_hints
-from .resolving import PARAMETER_DEFAULT, UNIONS, resolved, union_members, with_arguments, without_metadata
+from .resolving import (
+    PARAMETER_DEFAULT,
+    UNIONS,
+    resolved,
+    union_members,
+    with_arguments,
+    with_metadata,
+    without_metadata,
+)
 from .type_text import FLAG_NAME, SCALARS, WRAPPED_TYPES
 
 SCALAR_NAMES: Final = {type(seen.type_info(scalar)): name for name, scalar in SCALARS.items()}
@@ -92,7 +99,7 @@ def needs_stand_ins(info: seen.Type) -> bool:
             type(field) is MirroredField for field in getattr(one, "fields", ())
         ):
             return True
-        has_any |= type(one) is JsonFromAny
+        has_any |= isinstance(one, JsonFromAny)
     return has_any and any(hasattr(one, "fields") for one in all_types(info))
 
 
@@ -189,12 +196,14 @@ class _Inspection:
             return self._record_placeholder(annotation)
         if (converted := converted_type(annotation)) is not None:
             self._converted.append(converted)
-            return Annotated[_stored_type(converted), msgspec.Meta(extra={_CONVERTED: len(self._converted) - 1})]
+            marker = msgspec.Meta(extra={_CONVERTED: len(self._converted) - 1})
+            return with_metadata(_stored_type(converted), [marker, *getattr(annotation, "__metadata__", ())])
         if _is_generic_class(annotation):
             return annotation  # the error that rejects it would name the placeholder
 
         if origin in UNIONS:
             _reject_crashing_union(annotation)
+            reject_maps_beside_models(annotation)
             annotation = with_merged_enums(annotation)
             if typing.get_origin(annotation) is Literal:
                 return self._with_placeholders(annotation)
@@ -305,7 +314,7 @@ def _replace_any(info: seen.Type) -> None:
 def _as_json(info: seen.Type) -> seen.Type:
     """Recorded schemas have `Json` for a type parameter without an argument, whatever its default."""
     if is_parameter_default(info):
-        return default_as_json(bare(info))
+        return DefaultAsJson(Json)
     return JsonFromAny(Json) if isinstance(info, seen.AnyType) else info
 
 
@@ -376,7 +385,7 @@ def flattened(info: seen.Type) -> list[seen.Type]:
     return [member for one in info.types for member in flattened(one)] if isinstance(info, seen.UnionType) else [info]
 
 
-def _stored_type(info: WrappedType | MemberLiteral) -> Any:
+def _stored_type(info: ConvertedType) -> Any:
     return WRAPPED_TYPES[info.name] if isinstance(info, WrappedType) else Literal[info.values]
 
 

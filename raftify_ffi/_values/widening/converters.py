@@ -83,6 +83,8 @@ def _classes_of(kind: Any) -> list[Any]:
     if isinstance(kind, seen.LiteralType):
         return [type(value) for value in _choices_of(kind).values()]
     if isinstance(kind, WrappedType):
+        if kind.to_text:
+            return [str]
         return [type(kind.cls()) if issubclass(kind.cls, PurePath) else kind.cls]
     if isinstance(kind, seen.TypedDictType):
         return [dict]

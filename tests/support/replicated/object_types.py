@@ -9,7 +9,18 @@ from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
 
 import msgspec
-from pydantic import AnyUrl, BaseModel, EmailStr, Field, HttpUrl, PostgresDsn, RootModel, SecretBytes, SecretStr
+from pydantic import (
+    AfterValidator,
+    AnyUrl,
+    BaseModel,
+    EmailStr,
+    Field,
+    HttpUrl,
+    PostgresDsn,
+    RootModel,
+    SecretBytes,
+    SecretStr,
+)
 from pydantic_core import core_schema
 
 MEETING = datetime(2027, 7, 1, 9, tzinfo=ZoneInfo("Europe/Berlin"))
@@ -111,6 +122,16 @@ class Labels(RootModel[dict[str, HttpUrl]]):
     pass
 
 
+type Link = Annotated[HttpUrl, AfterValidator(str)]
+
+
+class Site(BaseModel):
+    home: Annotated[HttpUrl, AfterValidator(str)]
+    links: list[Link | None] = []
+    folder: Annotated[Path, AfterValidator(str)] | None = None
+    seen: datetime | None = None
+
+
 @dataclass
 class Upload:
     path: Path
@@ -175,6 +196,9 @@ CASES = [
     (Alert, Alert()),
     (Alert, Alert(level=Level.LOW, limit=Level.HIGH, kinds=[Kind.DOG, Kind.CAT])),
     (Labels, Labels({"home": HOME})),
+    (Site, Site(home="https://example.org", links=[HOME, None], folder="a//b")),
+    (Site, Site(home=HOME, seen=MEETING)),
+    (Link, str(HOME)),
     (Upload, Upload(Path("a"), MEETING, frozenset({AnyUrl("s3://a/b"), AnyUrl("s3://a/c")}))),
     (Grant, Grant(Access.WRITE, SecretStr(PASSWORD))),
     (Mount, {"source": Path("a"), "when": MEETING}),

@@ -9,7 +9,7 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from raftify_ffi import Datastore, Index, Refused, Table, command
+from raftify_ffi import Datastore, Index, InvalidArgument, Refused, Table, command
 from raftify_ffi._datastore.releases.merging import Edit, merge
 from raftify_ffi._datastore.state.schema import own_schema
 from support.replicated.datastores import Pair
@@ -78,9 +78,14 @@ async def test_an_index_can_have_the_field_that_tells_models_apart():
     assert pair.call(Desk.cats) == 2
 
 
-@pytest.mark.parametrize("content", [Decimal("1.50"), "other JSON", [1]])
-def test_the_default_of_a_type_parameter_is_restored(content):
+@pytest.mark.parametrize("content", ["1.50", "007", [1]])
+def test_a_type_parameter_without_an_argument_holds_json_as_in_older_rows(content):
     assert repr(Pair(Desk).call(Desk.store, Box(content))) == repr(Box(content))
+
+
+def test_a_value_of_the_default_of_a_type_parameter_is_rejected():
+    with pytest.raises(InvalidArgument, match=r"Json cannot hold Decimal.*give the class its type argument"):
+        Pair(Desk).call(Desk.store, Box(Decimal("1.50")))
 
 
 def release(row):

@@ -4,14 +4,14 @@ import enum
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID
 
 import pytest
 from msgspec import Meta, Raw, msgpack
 from pydantic import BaseModel, Field, SecretStr
 
-from raftify_ffi import ApplyError, Datastore, InvalidArgument, Json, Replicated, Table, command
+from raftify_ffi import ApplyError, Datastore, Index, InvalidArgument, Json, Replicated, Table, command
 from raftify_ffi._model.store import placed
 from raftify_ffi._new_machine import new_machine
 from support.programs import zoned_node
@@ -51,6 +51,15 @@ def kept(cls, format=None):
     return entry
 
 
+def assert_rejected(annotation, value, problem):
+    cls = keeper(Datastore, annotation, value)
+    with pytest.raises(InvalidArgument, match=problem):
+        Pair(cls).call(cls.take, value)
+    for method in (cls.keep, cls.give):
+        with pytest.raises(ApplyError, match=problem):
+            Pair(cls).call(method)
+
+
 @pytest.mark.parametrize(
     ("annotation", "value", "problem", "in_format_9"),
     [
@@ -62,18 +71,85 @@ def kept(cls, format=None):
     ],
 )
 def test_a_value_of_another_class_is_rejected_from_format_10(annotation, value, problem, in_format_9):
-    cls = keeper(Datastore, annotation, value)
-    with pytest.raises(InvalidArgument, match=problem):
-        Pair(cls).call(cls.take, value)
-    for method in (cls.keep, cls.give):
-        with pytest.raises(ApplyError, match=problem):
-            Pair(cls).call(method)
+    assert_rejected(annotation, value, problem)
 
     cls = keeper(Replicated, annotation, value)
     with pytest.raises(TypeError, match=problem):
         kept(cls, format=10)
     assert kept(cls, format=9) == ("a", in_format_9)
     assert Replica(cls, format=9).call(cls.give) == in_format_9
+
+
+class Member(BaseModel, use_enum_values=True):
+    role: Role = Role.ADMIN
+    roles: dict[str, list[Role | None]] = {}
+    admin: Literal[Role.ADMIN] | None = None
+    number: int = 0
+
+
+class Tier(enum.Enum):
+    GOLD = 99
+
+
+@pytest.mark.parametrize("fields", [{"role": Plan.FREE}, {"roles": {"a": [None, Plan.FREE]}}, {"admin": Plan.FREE}])
+def test_use_enum_values_takes_no_member_of_another_enum(fields):
+    for value in (Member.model_construct(**fields), fields):
+        assert_rejected(Member, value, "Plan.FREE, which would become Role.ADMIN")
+
+
+def test_use_enum_values_stores_the_value_of_its_own_member():
+    _, row = kept(keeper(Datastore, Member, Member.model_construct(role=Role.ADMIN, number=Plan.FREE)))
+    assert (type(row.role), row) == (int, Member(role=Role.ADMIN, number=1))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "place"),
+    [
+        (Role | None, Tier.GOLD, ""),
+        (dict[str, set[Role]], {"a": {Tier.GOLD}}, r" at `.*\['a'\]\[…\]`"),
+        (dict[Role, int], {Tier.GOLD: 1}, ""),
+        (list[Member], [Member.model_construct(role=Tier.GOLD)], r" at `.*\[0\].role`"),
+    ],
+)
+def test_an_error_names_the_members_of_enums(annotation, value, place):
+    assert_rejected(annotation, value, f"Tier.GOLD{place}.* is not a value of its type; use one of Role.ADMIN")
+
+
+def test_an_error_names_a_member_only_from_format_10():
+    for cls, new, old in [
+        (keeper(Replicated, Role, Tier.GOLD), "Tier.GOLD is not", "Invalid enum value 99"),
+        (keeper(Replicated, int, 0, key=(Tier.GOLD, Role)), "Tier.GOLD is not", "99 is not"),
+    ]:
+        with pytest.raises(TypeError, match=new):
+            kept(cls, format=10)
+        with pytest.raises(TypeError, match=old):
+            kept(cls, format=9)
+
+
+class Grant(BaseModel):
+    role: Role = Role.ADMIN
+    scope: tuple[int, Literal[Role.ADMIN]] = (0, Role.ADMIN)
+    member: Member = Member()
+
+
+@pytest.mark.parametrize(
+    ("field", "value_with"),
+    [("role", lambda one: one), ("member.role", lambda one: one), ("scope", lambda one: (0, one))],
+)
+def test_a_lookup_takes_no_member_of_another_enum(field, value_with):
+    class Desk(Datastore):
+        grants: Annotated[Table[int, Grant], Index(field)]
+
+    desk = Desk()
+    desk.grants[0] = Grant()
+    index = desk.grants.by(field)
+    for same in (Role.ADMIN, 1, enum.Enum("RoleV1", {"ADMIN": 1}).ADMIN):
+        assert index.count(prefix=(value_with(same),)) == 1
+
+    other = value_with(Plan.FREE)
+    for arguments in ({"prefix": (other,)}, {"start": (other,)}, {"after": (other, 0)}):
+        with pytest.raises(TypeError, match=f"for {field} in .*Plan.FREE, which would become Role.ADMIN"):
+            index.scan(**arguments)
 
 
 def test_a_key_of_another_enum_is_rejected_from_format_10():

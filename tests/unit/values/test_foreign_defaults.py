@@ -59,6 +59,6 @@ def test_an_older_format_refuses_the_call_as_the_previous_release_does():
 
 def test_a_row_must_have_its_declared_types():
     pair = Pair(Store)
-    with pytest.raises(Exception, match=r"a value of Store.tickets must be a valid .*\$.closed"):
+    with pytest.raises(Exception, match=r"Ticket.closed holds its default '', .* `\| None = None`"):
         pair.call(Store.add, Ticket())
     assert not pair.state.tickets

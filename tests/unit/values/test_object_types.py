@@ -1,14 +1,16 @@
 """URLs, secrets, paths, flags, `frozendict`, extra attributes and unions of models come back as they were stored."""
 
 import json
+import traceback
+from datetime import datetime
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypedDict
 
 import msgspec
 import pytest
-from pydantic import AnyUrl, HttpUrl, SecretStr, create_model
+from pydantic import AfterValidator, AnyUrl, HttpUrl, SecretStr, create_model
 
-from raftify_ffi import Datastore, InvalidArgument, Replicated, Table, command
+from raftify_ffi import Datastore, InvalidArgument, Json, Replicated, Table, command
 from raftify_ffi._admin.stored_field import StoredField
 from raftify_ffi._classes.definition.description import describe_method
 from raftify_ffi._classes.definition.replicated import layout_of, signature_of
@@ -23,8 +25,10 @@ from support.replicated.models import described
 from support.replicated.object_types import (
     CASES,
     HOME,
+    MEETING,
     PASSWORD,
     Access,
+    Account,
     Cat,
     Dog,
     Draft,
@@ -33,10 +37,14 @@ from support.replicated.object_types import (
     Level,
     Mode,
     Saved,
+    Site,
 )
 from support.replicated.replica import Replica, holder_of
 
 cases = pytest.mark.parametrize(("annotation", "value"), CASES)
+
+
+Webhook = create_model("Webhook", url=Annotated[HttpUrl, AfterValidator(lambda url: str(url))])
 
 
 def datastore_of(annotation):
@@ -123,7 +131,10 @@ def test_the_cli_passes_a_value_and_shows_a_result_that_it_accepts_again(annotat
         (SecretStr, SecretStr(7), "Expected `str`"),
         (Event, Event(tags={"a"}), "Json cannot hold set"),
         (Mode, 4, "invalid value 4"),
-        (Literal[Kind.CAT], Kind.DOG, "Invalid enum value"),
+        (Literal[Kind.CAT], Kind.DOG, "Kind.DOG.* is not a value of its type; use one of Kind.CAT"),
+        (Site, Site.model_construct(home="nowhere"), "invalid HttpUrl"),
+        (Site, Site.model_construct(home=HOME), "HttpUrl, which would be restored as a different type"),
+        (Webhook, Webhook(url=HOME), r"write `HttpUrl\(value\)`, or if a validator converts it.* in Webhook.url"),
         (Saved | Draft, create_model("Other", __base__=Draft)(name="a"), "__model__"),
     ],
 )
@@ -136,6 +147,54 @@ def test_a_value_that_would_come_back_changed_is_rejected(annotation, value, rea
     assert PASSWORD not in f"{as_argument.value} {as_row.value}"
 
 
+def test_a_string_becomes_a_url_in_a_default_and_in_a_dict():
+    model = create_model("Model", url=(HttpUrl, str(HOME)))
+    store = datastore_of(model)
+    pair = Pair(store)
+    for value in (model(), {"url": str(HOME)}):
+        pair.call(store.put, value)
+        assert pair.state.rows[0].url == HOME
+
+
+Login = create_model("Login", level=Level, password=SecretStr | None, closed=(datetime, ""))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (tuple[Level, SecretStr], (SecretStr(PASSWORD), SecretStr("a"))),
+        (tuple[Literal["a"], Path], (SecretStr(f"{PASSWORD} - at `$\n{PASSWORD}"), Path())),
+        (tuple[set[Level], datetime, Path], ({SecretStr(PASSWORD)}, MEETING, Path())),
+        (Cat | Dog, Dog.model_construct(kind=SecretStr(PASSWORD))),
+        (Login, Login.model_construct(level=SecretStr(PASSWORD), password=None)),
+        (tuple[Level, Account], (SecretStr(PASSWORD), Account())),
+    ],
+)
+def test_a_secret_in_place_of_a_choice_stays_hidden(annotation, value):
+    store, holder = datastore_of(annotation), holder_of(annotation)
+    replica = Replica(holder, format=NEWEST_FORMAT)
+    replica.state.values["a"] = value
+
+    for attempt in (
+        lambda: Pair(store).call(store.put, value),
+        lambda: layout_of(store).tables["rows"].encode(value),
+        lambda: replica.call(holder.get),
+    ):
+        with pytest.raises(Exception, match=r"is hidden because it may be a secret|holds its default") as caught:
+            attempt()
+        assert PASSWORD not in "".join(traceback.format_exception(caught.value))
+
+
+def test_a_secret_does_not_become_a_plain_argument():
+    class Desk(Datastore):
+        @command
+        def sign_up(self, name: str, password: SecretStr) -> None:
+            pass
+
+    with pytest.raises(InvalidArgument, match="name contains SecretStr, which would be restored as a different type"):
+        Pair(Desk).call(Desk.sign_up, SecretStr(PASSWORD), SecretStr("ann"))
+
+
 @pytest.mark.parametrize(
     ("annotation", "reason"),
     [
@@ -145,6 +204,9 @@ def test_a_value_that_would_come_back_changed_is_rejected(annotation, value, rea
         (Literal[Kind.CAT, "cat"], "is stored like another value"),
         (Literal[Level.LOW] | str, r"Literal\[LOW\] is stored like another value"),
         (Annotated[Path, msgspec.Meta(max_length=3)], "cannot constrain a path"),
+        (Draft | dict[str, int] | None, "Draft and dict are both stored as maps.*an optional field for each"),
+        (Draft | Saved | TypedDict("Keys", {"id": int}), "Draft and Keys are both stored as maps"),
+        (Draft | Json, "Draft and Json are both stored as maps"),
         (dict[SecretStr, int], "a dict key cannot contain a secret"),
         (Draft | create_model("Draft", id=int), 'have the same name.*__model__ = "OtherName"'),
     ],
