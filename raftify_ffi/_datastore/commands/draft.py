@@ -230,6 +230,14 @@ class Draft:
     def held_by(self, table: Table[Any, Any]) -> TableDraft | None:
         return self.tables.get(id(table))
 
+    def original_row(self, field: str, key: bytes) -> bytes | None:
+        """Returns the row that the table of a field had when the command began."""
+        table = self.fields.get(field)
+        if not isinstance(table, Table):
+            return None
+        rows = self.held_by(table)
+        return table._data.get(key) if rows is None else rows.row_before(key)
+
     def read(self, table: Table[Any, Any], key: bytes, data: bytes) -> Any:
         """Returns the object for a stored row."""
         rows = self.use(table)
@@ -267,7 +275,7 @@ class Draft:
 
         # A row that cannot change needs no second check, and rows move between copies only if they are stored.
         if not declared.has_mutable_rows or self.copies:
-            data = rows.encode(value, unchanged or UNENCODED)
+            data = rows.encode(key, value, unchanged or UNENCODED)
             self._put(rows, key, value, data, row if row is not None and data == unchanged else data)
             return
 

@@ -54,7 +54,7 @@ class _OlderTable(TableDraft):
                 unknown.check_conversion(_RowName(self.table, key), value)
             return super().store_row(key)
 
-        origin, data = self.origins[key], self.encode(value, unchanged)
+        origin, data = self.origins[key], self.encode(key, value, unchanged)
         if data != unchanged or not unknown.has_same_objects(origin, self.declared, value):
             for call in self.calls:
                 call.before_store(self, key)
@@ -145,7 +145,7 @@ class OlderDraft(Draft):
             if previous is not None:
                 self._unknown.check_overwrite(name, declared, previous)
 
-        data = declared.encode_change(value, previous)
+        data = declared.encode_change(value, previous or declared.original_row(key))
         row = self._unknown.before_write(origin, declared, data, value)
         rows.origins[key] = origin
         self._put(rows, key, value, data, row)

@@ -83,7 +83,7 @@ class TableDraft(DraftRows):
 
     def get(self, key: bytes) -> bytes | None:
         if key in self.held and get_ident() != self._thread and (item := self.held.get(key)):
-            return self.encode(item[0], item[1])
+            return self.encode(key, item[0], item[1])
         row: bytes | None = self._changed.get(key, UNCHANGED)
         return self._base.get(key) if row is UNCHANGED else row
 
@@ -98,7 +98,7 @@ class TableDraft(DraftRows):
     def __copy__(self) -> ByteTable:
         rows = self.merged()
         for key, item in list(self.held.items()) if get_ident() != self._thread else ():
-            rows.put(key, self.encode(item[0], item[1]))
+            rows.put(key, self.encode(key, item[0], item[1]))
         return rows
 
     # ---- writing -----------------------------------------------------------------------------------------------------
@@ -152,23 +152,24 @@ class TableDraft(DraftRows):
 
     # ---- held rows ---------------------------------------------------------------------------------------------------
 
-    def encode(self, value: Any, unchanged: bytes) -> bytes:
-        """Raises `TypeError` for an invalid row."""
+    def encode(self, key: bytes, value: Any, unchanged: bytes) -> bytes:
+        """Raises `TypeError` for an invalid row. A key that the command has removed may get its old violations back."""
+        declared = self.declared
         try:
-            data = self.declared.encode(value)
+            data = declared.encode(value)
         except TypeError:
-            if unchanged == UNENCODED or not isinstance(self.declared, RowType):
+            if not isinstance(declared, RowType) or not (previous := unchanged or declared.original_row(key)):
                 raise
-            return self.declared.encode_invalid(value, unchanged)
+            return declared.encode_invalid(value, previous)
 
-        if self.declared.constraints is not None:
-            self.declared.check_change(data, unchanged)
+        if declared.constraints is not None:
+            declared.check_change(data, unchanged or declared.original_row(key))
         return data
 
     def store_row(self, key: bytes) -> None:
         """Writes a held row if it has changed. Raises `TypeError` if it is invalid."""
         value, unchanged, size, row = self.held[key]
-        if (data := self.encode(value, unchanged)) != unchanged:
+        if (data := self.encode(key, value, unchanged)) != unchanged:
             for call in self.calls:
                 call.before_store(self, key)
             if data != row:
@@ -208,9 +209,10 @@ class TableDraft(DraftRows):
         if self.observer is None or not (with_duplicates := self.observer.with_duplicates()):
             return
         keys = self.previous if self.cleared is None else (key for key, _ in self.scan())
-        check_unique(where, self.get, with_duplicates, keys, self._row_before)
+        check_unique(where, self.get, with_duplicates, keys, self.row_before)
 
-    def _row_before(self, key: bytes) -> bytes | None:
+    def row_before(self, key: bytes) -> bytes | None:
+        """Returns the row that the key had when the command began."""
         rows = self if self.cleared is None else self.cleared
         return rows.previous[key] if key in rows.previous else rows.get(key)
 

@@ -5,7 +5,6 @@ import re
 import typing
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from types import MappingProxyType
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -162,9 +161,15 @@ class RowType(TableType):
             super().check_key(key)
         if self._key_constraints is None or not _is_in_checked_command():
             return
-        problem = self._key_constraints.problem(self.key.decode(self.key.encode(key)))
-        if problem and key not in vars(RUNNING.changes.state).get(self.field, ()):
+        encoded = self.key.encode(key)
+        problem = self._key_constraints.problem(self.key.decode(encoded))
+        if problem and not self.original_row(encoded) and key not in vars(RUNNING.changes.state).get(self.field, ()):
             raise TypeError(problem)
+
+    def original_row(self, key: bytes) -> bytes | None:
+        """Returns the row that the running command has found in this field. It may keep that row's violations."""
+        row: bytes | None = RUNNING.changes.original_row(self.field, key) if _is_in_checked_command() else None
+        return row
 
     def encode_invalid(self, value: Any, unchanged: bytes) -> bytes:
         """For a held row that `encode` has rejected. Returns `unchanged` if the command has only read it."""
@@ -231,7 +236,7 @@ class RowType(TableType):
             for key, data in table._data.scan():
                 self.check_key(self.key.decode(key))
                 if self.constraints is not None:
-                    self.check_change(data, None)
+                    self.check_change(data, self.original_row(key))
         return table
 
     def _convert(self, value: Any) -> TableBackedMapping[Any, Any]:
@@ -249,7 +254,7 @@ class RowType(TableType):
         if source.checks_keys:
             for _ in value:  # raises for an unknown value in a key, which this table's recorded type may lack
                 pass
-        if source.stored == self.stored:
+        if source.stored == self.stored and self.shares_rows_of(source):
             return super().convert(value)
 
         changes.before_copy(value)
@@ -260,12 +265,23 @@ class RowType(TableType):
                 )
                 raise endangered_field(field, problem, "leave that row in its table")
         try:
-            table = outside_transaction(super().convert, MappingProxyType(value))
+            table = outside_transaction(self._copy_rows, value, changes if _is_in_checked_command() else None)
         except Refused as error:
             if error.code == UNKNOWN_VALUE:
                 noted(error)
             raise
         changes.after_copy(value, table)
+        return table
+
+    def _copy_rows(self, source: Table[Any, Any], draft: Any) -> TableBackedMapping[Any, Any]:
+        """A row may keep the violations that its key had when the command of the `draft` began."""
+        table = self.new()
+        for key, item in source.items():
+            encoded_key = table._key(key)
+            if draft is not None and (original := draft.original_row(self.field, encoded_key)):
+                table._data.put(encoded_key, self.encode_change(item, original))
+            else:
+                table[key] = item
         return table
 
     def convert_in_steps(self, value: Any) -> Steps:

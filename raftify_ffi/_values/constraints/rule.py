@@ -41,7 +41,7 @@ class Rule:
         #: pydantic changes the case after it has matched the pattern.
         self._any_case_validator = None
         if "pattern" in limits and (limits.get("to_lower") or limits.get("to_upper")):
-            in_any_case = declared.within(Declared({"pattern": _in_any_case(limits["pattern"])}))
+            in_any_case = declared._replace(limits={**limits, "pattern": _in_any_case(limits["pattern"])})
             self._any_case_validator = _validator(place, base, in_any_case, regex_engine)
         self._strips = bool(limits.get("strip_whitespace"))
 

@@ -12,12 +12,13 @@ import msgspec
 from msgspec import NODEFAULT
 
 from ..._util.models import EXTRA_FIELD, generic_origin, is_model
+from ..types.converted_types import text_type
 from ..types.defaults import constant_default, equals_default
 from ..types.json_type import JsonType
 from ..types.model_fields import VALIDATED_TYPES, model_fields
 from ..types.record_hints import is_record, record_hints
 from ..types.resolving import UNIONS, union_members, with_metadata, without_metadata
-from .declared import Declared, Scope, configured_for, declared_in
+from .declared import UNION, Scope, configured_for, declared_in
 from .rule import Rule, pydantic_type_of
 
 #: Returns the problem of one value, or None.
@@ -46,17 +47,16 @@ class _Field(NamedTuple):
     factory: Any = NODEFAULT
 
 
-def visitor_for(annotation: Any, place: Place, outer: Declared | None = None) -> Visitor | None:
-    """Returns None if the type has no constraints. `outer` has those that apply to it from outside."""
-    declared, origin = outer or Declared(), typing.get_origin(annotation)
+def visitor_for(annotation: Any, place: Place, metadata: tuple[Any, ...] = ()) -> Visitor | None:
+    """Returns None if the type has no constraints. `metadata` applies to it from outside, the innermost first."""
+    origin = typing.get_origin(annotation)
     if origin is Annotated:
-        own = declared_in(annotation.__metadata__, place.is_in_model)
-        return visitor_for(annotation.__origin__, place, own.within(declared))
+        return visitor_for(annotation.__origin__, place, (*annotation.__metadata__, *metadata))
     if origin in UNIONS:
-        return _union(annotation, place, declared)
+        return _union(annotation, place, metadata)
     if annotation in _ABSENT:
         return None
-    return all_of([_own_rule(annotation, place, declared), _contents(annotation, place)])
+    return all_of([*_own_rules(annotation, place, metadata), _contents(annotation, place)])
 
 
 def all_of(visitors: list[Visitor | None]) -> Visitor | None:
@@ -98,16 +98,18 @@ def _comes_from(factory: Any, value: Any) -> bool:
     return False
 
 
-def _own_rule(annotation: Any, place: Place, declared: Declared) -> Visitor | None:
+def _own_rules(annotation: Any, place: Place, metadata: tuple[Any, ...]) -> Iterator[Visitor]:
     cls = _class_of(annotation)
-    declared = configured_for(_class_of_values(cls), place.config).within(declared).in_scope(place.scope)
     has_own_validator = place.scope is Scope.ALL and pydantic_type_of(cls) is not None
-    if not declared and not has_own_validator:
-        return None
+    checked_class = cls if has_own_validator else _class_of_values(cls)
 
-    rule = Rule(
-        place.name, cls if has_own_validator else _class_of_values(cls), declared, place.config.get("regex_engine")
-    )
+    for declared in declared_in(metadata, configured_for(_class_of_values(cls), place.config), place.is_in_model):
+        declared = declared.in_scope(place.scope)
+        if declared or has_own_validator:
+            yield _judging(Rule(place.name, checked_class, declared, place.config.get("regex_engine")))
+
+
+def _judging(rule: Rule) -> Visitor:
     return lambda value, judge: judge(rule, value)
 
 
@@ -123,9 +125,11 @@ def _class_of_values(cls: type[Any]) -> type[Any]:
     return dict if issubclass(cls, dict) else generic_origin(cls)
 
 
-def _union(union: Any, place: Place, declared: Declared) -> Visitor | None:
+def _union(union: Any, place: Place, metadata: tuple[Any, ...]) -> Visitor | None:
     """A value is valid if any member of its class accepts it."""
-    members = [(_test_for(one), visitor_for(one, place, declared)) for one in typing.get_args(union)]
+    if sum(one not in _ABSENT for one in typing.get_args(union)) > 1:
+        metadata = (UNION, *metadata)
+    members = [(_test_for(one), visitor_for(one, place, metadata)) for one in typing.get_args(union)]
     if not any(visitor for _, visitor in members):
         return None
 
@@ -140,7 +144,7 @@ def _union(union: Any, place: Place, declared: Declared) -> Visitor | None:
 
 
 def _test_for(annotation: Any) -> Callable[[Any], bool]:
-    members = [without_metadata(one) for one in union_members(annotation)]
+    members = [str if text_type(one) else without_metadata(one) for one in union_members(annotation)]
     literals = [one for one in members if typing.get_origin(one) is Literal]
     values = [value for one in literals for value in typing.get_args(one)]
     classes = tuple(_class_of_values(_class_of(one)) for one in members if one not in literals)

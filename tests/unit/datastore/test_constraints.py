@@ -3,7 +3,7 @@
 import enum
 import pickle
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Literal, NamedTuple, NewType, NotRequired, TypedDict
@@ -39,6 +39,7 @@ from pydantic import (
 from raftify_ffi import ApplyError, Datastore, InvalidArgument, Refused, Table, command, query
 from raftify_ffi._classes.definition.replicated import signature_of
 from raftify_ffi._values.constraints.check import ConstraintCheck
+from raftify_ffi._values.types.resolving import resolved
 from support.replicated.datastores import Pair
 
 
@@ -144,6 +145,11 @@ CASES = [
     (Annotated[SecretStr, Field(min_length=3)], SecretStr("abc"), SecretStr("ab")),
     (Annotated[HttpUrl, Field(max_length=12)], HttpUrl("http://a.b"), HttpUrl("http://a.b/long")),
     (Annotated[AnyUrl, UrlConstraints(allowed_schemes=["s3"])], AnyUrl("s3://a"), AnyUrl("ftp://a")),
+    (Annotated[HttpUrl, Field(max_length=12), AfterValidator(str)] | None, "http://a.b/", "http://a.b/long"),
+    (Annotated[int, Field(gt=0), AfterValidator(int), Field(gt=-5)], 1, 0),
+    (Annotated[int, Field(gt=-5), AfterValidator(int), Field(gt=0)], 1, 0),
+    (Annotated[str, Field(pattern="a"), AfterValidator(str), Field(pattern="b"), Field(pattern="c")], "abc", "ac"),
+    (Annotated[PositiveInt | float, Field(gt=-5)], 1, 0),
     (Cat | Dog, Dog(age=0), Cat.model_construct(age=0)),
     (Open, Open(size=1), Open.model_construct(size=0)),
 ]
@@ -174,6 +180,33 @@ def test_a_constraint_holds_in_a_model(annotation, valid, invalid):
 def test_the_configuration_of_a_model_counts(config, annotation, valid, invalid):
     model, value = model_of(annotation, valid, ConfigDict(**config))
     assert_checked(model, value, model.model_construct(value=invalid))
+
+
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        Annotated[int, Field(gt=0), Field(gt=-5)],
+        Annotated[Positive | None, Field(gt=-5)],
+        Annotated[Positive, AfterValidator(int), Field(gt=-5)],
+        Annotated[PositiveInt, pydantic.BeforeValidator(int), Field(gt=-5)],
+        Annotated[PositiveInt, pydantic.WrapValidator(lambda value, handler: handler(value)), Field(gt=-5)],
+        Annotated[PositiveInt, annotated_types.Predicate(bool), Field(gt=-5)],
+        Annotated[PositiveInt | Literal[7], Field(gt=-5)],
+    ],
+)
+def test_an_outer_limit_replaces_an_inner_one_only_where_it_does_in_pydantic(annotation):
+    try:
+        is_valid = pydantic.TypeAdapter(annotation).validate_python(-1) == -1
+    except pydantic.ValidationError:
+        is_valid = False
+    assert (ConstraintCheck.of("value", resolved(annotation)).problem(-1) is None) == is_valid
+
+
+@pytest.mark.parametrize("text", ["a", "b"])
+def test_an_argument_must_match_the_patterns_of_both_libraries(text):
+    model, value = model_of(Annotated[str, msgspec.Meta(pattern="a"), Field(pattern="b")], text)
+    with pytest.raises(InvalidArgument, match="String should match pattern"):
+        signature_of(shop_of(model).take).write((value,), {})
 
 
 @pytest.mark.parametrize(("annotation", "plain"), [(EmailStr, "str"), (AwareDatetime, "datetime")])
@@ -379,6 +412,71 @@ async def test_a_changed_value_must_meet_the_constraints(run):
     ]:
         with pytest.raises(ApplyError, match=f"`{place}` is invalid"):
             run(code)
+
+
+@dataclass
+class Stock:
+    count: int
+    note: str = ""
+
+
+@dataclass
+class LimitedStock:
+    count: Annotated[int, msgspec.Meta(ge=0)]
+    note: str = ""
+
+
+@dataclass
+class CheckedStock:
+    count: PositiveInt
+    note: str = ""
+
+
+@dataclass
+class NewerStock(Stock):
+    shelf: str = ""
+
+
+def depot_of(stock, spare, key=int):
+    class Depot(Datastore):
+        rows: Table[key, stock]
+        spares: Table[int, spare]
+
+        @command
+        def run(self, code: str) -> None:
+            exec(code, {"self": self, "replace": replace})
+
+    return Depot
+
+
+@pytest.mark.parametrize("tight", [LimitedStock, CheckedStock])
+@pytest.mark.parametrize(("loose", "spare"), [(Stock, Stock), (Stock, NewerStock), (NewerStock, Stock)])
+async def test_a_key_keeps_its_old_violations_however_a_command_assigns_its_row(tight, loose, spare):
+    pair = Pair(old := depot_of(loose, spare))
+    pair.call(old.run, "self.rows[0], self.spares[0] = {'count': -5}, {'count': -5}")
+    await pair.restart(new := depot_of(tight, spare, PositiveInt))
+
+    for code in [
+        "self.rows = dict(self.rows)",
+        "self.rows = {key: replace(row, note='seen') for key, row in self.rows.items()}",
+        "self.rows = self.spares",
+        "self.rows[0] = self.rows.pop(0)",
+        "row = self.rows[0]; self.rows.clear(); self.rows[0] = row",
+    ]:
+        pair.call(new.run, code)
+        assert pair.state.rows[0].count == -5
+
+    for code in [
+        "self.rows = {0: replace(self.rows[0], count=-6)}",
+        "self.spares[0].count = -6; self.rows = self.spares",
+        "self.spares[1] = self.spares[0]; self.rows = self.spares",
+        "self.rows[1] = self.rows.pop(0)",
+    ]:
+        with pytest.raises(ApplyError, match="count"):
+            pair.call(new.run, code)
+
+    _, verdict = pair.prepare(pair.encode(new.run, "del self.rows[0]"), pair.encode(new.run, "self.rows = self.spares"))
+    assert "count" in verdict.text or "the key of" in verdict.text
 
 
 def test_one_secret_that_breaks_a_constraint_does_not_excuse_another():
