@@ -214,9 +214,9 @@ class _Inspection:
 
     def _model_placeholder(self, cls: Any, tag: Tag | None) -> type:
         if tag is None:
-            placeholder = dataclasses.make_dataclass(cls.__name__, [])
+            placeholder = dataclasses.make_dataclass(cls.__name__, [], module=cls.__module__)
         else:
-            placeholder = msgspec.defstruct(cls.__name__, [], tag_field=tag[0], tag=tag[1])
+            placeholder = msgspec.defstruct(cls.__name__, [], module=cls.__module__, tag_field=tag[0], tag=tag[1])
         self._placeholders[placeholder] = cls
         return placeholder
 

@@ -206,6 +206,7 @@ def test_a_secret_does_not_become_a_plain_argument():
         (Annotated[Path, msgspec.Meta(max_length=3)], "cannot constrain a path"),
         (Draft | dict[str, int] | None, "Draft and dict are both stored as maps.*an optional field for each"),
         (Draft | Saved | TypedDict("Keys", {"id": int}), "Draft and Keys are both stored as maps"),
+        (list[Draft] | list[str], r"more than one array-like.*`list\[support.replicated.object_types.Draft\] "),
         (Draft | Json, "Draft and Json are both stored as maps"),
         (dict[SecretStr, int], "a dict key cannot contain a secret"),
         (Draft | create_model("Draft", id=int), 'have the same name.*__model__ = "OtherName"'),
