@@ -19,14 +19,13 @@ from raftify_ffi._deterministic.snapshots.serialized_state import whole
 from raftify_ffi._ffi.offline import inspect
 from support.harness import one_node
 from support.locations import ROOT
-from support.replicated.objects_format import Count, rows
+from support.replicated.objects_format import GUIDE, Count, rows
 from support.replicated.objects_format import accounts as accounts
 from support.running.doc_examples import blocks
 from support.running.source_modules import module_of
 
 PAGE = ROOT / "docs" / "internals" / "objects-format.md"
 CALL_FORMAT = ROOT / "docs" / "reference" / "call-format.md"
-LIMITS = ROOT / "docs" / "reference" / "limits" / "classes.md"
 
 
 def test_the_examples_of_the_table_are_what_is_sent() -> None:
@@ -54,7 +53,7 @@ async def test_a_call_and_a_state_are_the_bytes_of_the_page(tmp_path: Path, acco
 
 
 async def test_a_call_of_a_part_and_its_fields_are_the_bytes_of_the_page(tmp_path: Path) -> None:
-    (program,) = [block.text for block in blocks(LIMITS) if block.directive == "save shop.py"]
+    (program,) = [block.text for block in blocks(GUIDE) if block.directive == "save shop.py"]
     shop = module_of(tmp_path / "shop.py", program)
     (vectors,) = [block.text for block in blocks(PAGE) if block.directive == "vectors of parts"]
     call, piece = (bytes.fromhex(part) for part in vectors.split("\n\n"))
