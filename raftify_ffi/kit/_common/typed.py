@@ -19,9 +19,12 @@ import msgspec.inspect
 from ..._errors import InvalidArgument, Refused
 from ..._util.models import MODEL_KEY, generic_origin, is_model, model_tag
 from ..._values.codec.compare import field_names, identical, loss
+from ..._values.codec.renaming import Renaming
 from ..._values.codec.validation import contents
 from ..._values.codec.zones import EXACT_TIMES, decode_if_zoned
 from ..._values.constraints.check import ConstraintCheck
+from ..._values.types.renamed_types import as_stored
+from ..._values.types.stored_as import reject_misplaced_marker
 from ..._values.types.type_info import all_types, reject_crashing_unions
 from .declared_fields import encode_fields
 from .errors import WrongType
@@ -80,7 +83,9 @@ class _TypedCodec[V = Any](ValueCodec[V]):
     def __init__(self, annotation: Any, info: msgspec.inspect.Type) -> None:
         self._annotation = annotation
         self._name = _name_of(annotation)
-        self._type = info
+        reject_misplaced_marker(annotation)
+        self._type = as_stored(info)
+        self._renaming = Renaming(self._type)
         self.has_records = has_records(self._type)
         self.declared_fields = encode_fields(self._type)
         self._has_times = any(isinstance(one, _TIME_TYPES) for one in all_types(info))
@@ -107,6 +112,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
         try:
             zoned_times = _count_zoned_times(value) if self._keeps_zones else 0
             data = self._write_zoned(where, value) if zoned_times else self._write(where, value)
+            data = self._renaming.to_stored(data)
             decoded = self._convert(data)
             if zoned_times and _count_zoned_times(decoded) < zoned_times:
                 raise TypeError("a time that is the key of a dict would lose its zone; convert it to UTC")
@@ -157,6 +163,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
             ) from None
 
     def _convert(self, data: bytes) -> V:
+        data = self._renaming.to_declared(data)
         zoned = decode_if_zoned(data, is_trusted=False) if self._has_times else None
         return self._from_plain(value_of(data) if zoned is None else zoned)
 

@@ -1,6 +1,6 @@
 """Keeps the fields of a stored value that a handle's type does not declare, as after a newer release wrote it.
 
-Everything here works on JSON-like data, and on msgspec's description of its type.
+Everything here works on JSON-like data, and on msgspec's description of its type, with the stored names.
 """
 
 from collections.abc import Hashable, Iterator
@@ -11,6 +11,7 @@ from msgspec import inspect
 
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._util.stored_objects import StoredObjects
+from ..._values.codec.renaming import Renaming
 from ..._values.types.type_info import ModelType
 from .values import BINARY_TYPES
 
@@ -214,7 +215,7 @@ def _default_of(field: inspect.Field) -> Any:
         plain = msgspec.to_builtins(default, builtin_types=BINARY_TYPES, str_keys=True, enc_hook=StoredObjects())
     except TypeError:  # a model's factory may take the other fields, and its default may be any object
         return msgspec.UNSET
-    return msgspec.msgpack.decode(msgspec.msgpack.encode(plain))  # tuples become lists
+    return msgspec.msgpack.decode(Renaming(field.type).to_stored(msgspec.msgpack.encode(plain)))  # tuples become lists
 
 
 def _type_of(declared: inspect.Type, data: Any) -> inspect.Type | None:

@@ -1,6 +1,5 @@
 """`Outbox`: a queue into which a datastore's commands put jobs."""
 
-import dataclasses
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Self
 
@@ -36,7 +35,7 @@ class PutJob[V](NamedTuple):
 class Outbox[V = Any](OutboxField):
     """A job queue in the class body of a `Datastore`. A job that a command puts exists exactly if that command commits.
 
-    The jobs are in the kit's queue of the same name, which the datastore's cluster also serves.
+    The jobs are in the kit's queue with the outbox's stored name, which the datastore's cluster also serves.
 
     Args:
         queue: Another name for the queue, such as one with a prefix: `mails: Outbox[Mail] = Outbox("shop:mails")`.
@@ -66,10 +65,10 @@ class Outbox[V = Any](OutboxField):
 
     @classmethod
     def declare(cls, where: str, value_type: Any, class_value: object) -> Self:
-        if class_value is not dataclasses.MISSING and not isinstance(class_value, Outbox):
+        if not isinstance(class_value, Outbox):
             raise TypeError(f'{where} is an Outbox, so it has no default; remove it, or write `= Outbox("name")`')
 
-        outbox = cls(class_value._queue if isinstance(class_value, Outbox) else where.rpartition(".")[2])
+        outbox = cls(class_value._queue)
         outbox._where = where
         try:
             outbox._codec = value_codec(where, value_type).for_outbox()

@@ -9,9 +9,12 @@ from msgspec import msgpack
 from raftify_ffi import ApplyError, InvalidArgument, Refused, StoredAs, UniqueViolation
 from raftify_ffi._classes.definition.description import description_of
 from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi.kit._common.declared_fields import decode_fields
+from raftify_ffi.kit._common.typed import timer_value, value_codec
 from raftify_ffi.testing._states import snapshot_of
 from support.replicated.datastore_releases import load
 from support.replicated.datastores import Pair
+from support.replicated.hosted_kit import stored_jobs
 
 
 def releases(source):
@@ -211,6 +214,61 @@ def test_a_marker_works_behind_an_alias():
 
     assert pair.encode(module.Desk.put, "printer").endswith(msgpack.encode({"title": "printer"}))
     assert [row for _, row in pair.leader.binding.contents.tables["tickets"].scan()] == [b"\x81\xa5title\xa7printer"]
+
+
+# ---- jobs, and the kit ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("queue", ["", ' = Outbox("app:jobs")'])
+async def test_a_renamed_outbox_keeps_its_queue_and_the_fields_of_its_jobs(queue):
+    source = f"{FROZEN}class Desk(Datastore):\n    <jobs|tasks: Outbox[Ticket]>{queue}\n    @command\n"
+    modules = releases(f"{source}    def add(self) -> None: self.<jobs|tasks>.put({TICKET})")
+    pairs = [Pair(module.Desk) for module in modules]
+    for module, pair in zip(modules, pairs):
+        pair.call(module.Desk.add)
+
+    assert pairs[0].log == pairs[1].log
+    jobs = stored_jobs(pairs[1].follower, "app:jobs" if queue else "jobs")
+    assert jobs == [{"middle": 1, "title": "printer", "note": "none"}]
+
+
+KIT_VALUES = {
+    **{case: ROWS[case] for case in ROWS.keys() - {"key of a dict", "zones and Any"}},
+    "attrs": (f"import attrs\n@attrs.define\nclass Ticket:{FIELDS}", "Ticket", TICKET),
+    "recursive": ("@dataclass\nclass Node:\n    <kids|children: list[Node]>", "Node", "Node([Node([Node([])])])"),
+}
+
+
+@pytest.mark.parametrize("case", sorted(KIT_VALUES))
+def test_a_typed_handle_of_the_kit_stores_the_same_value_after_a_rename(case):
+    old, new = releases("{}\nRow = {}\nVALUE = {}".format(*KIT_VALUES[case]))
+    old_codec, new_codec = value_codec("dict()", old.Row), value_codec("dict()", new.Row)
+
+    data = old_codec.encode("set()", old.VALUE)
+
+    assert msgpack.decode(new_codec.encode("set()", new.VALUE)) == msgpack.decode(data)
+    assert new_codec.decode("get()", data) == new.VALUE
+    assert decode_fields(new_codec.declared_fields or b"") == decode_fields(old_codec.declared_fields or b"")
+
+
+def test_a_typed_handle_keeps_an_unknown_field_that_has_the_new_name():
+    _, new = releases(FROZEN)
+    codec = value_codec("dict()", new.Ticket)
+    stored = msgpack.encode({"middle": 1, "title": "old", "a_subject": 5})
+
+    assert codec.decode("get()", stored) == new.Ticket(1, "old")
+    merged = codec.merge("set()", stored, codec.encode("set()", new.Ticket(2, "new")))
+    assert msgpack.decode(merged) == {"middle": 2, "title": "new", "note": "none", "a_subject": 5}
+
+
+def test_the_value_of_a_timer_has_the_stored_names():
+    old, new = rows_of("model")
+    assert timer_value("every()", new.VALUE) == timer_value("every()", old.VALUE)
+
+
+def test_a_typed_handle_rejects_a_mistake_with_the_marker():
+    with pytest.raises(InvalidArgument, match="b and a of Row are both stored as 'a'"):
+        value_codec("dict()", load(f"{RENAMED}    a: int").Row)
 
 
 # ---- today's names ---------------------------------------------------------------------------------------------------
