@@ -85,6 +85,8 @@ OBJECT_TYPES_FORMAT: Final = 10
 DATASTORE_FORMAT: Final = 9
 #: In `upgrade`, the bounds of an index exclude what they cannot be compared with, and its prefix may be text.
 COMPARED_BOUND_FORMAT: Final = 10
+#: A datastore's `before=` class may lack a recorded value, such as None, as long as no row holds it.
+NARROWED_MIGRATION_FORMAT: Final = 10
 #: pydantic checks the patterns of a call before it is logged, instead of every node when it applies the call.
 CHECKED_CONSTRAINT_FORMAT: Final = 10
 

@@ -36,8 +36,9 @@ class Datastore(Replicated, atomic=True):
     Fields are tables, which start empty, or immutable values. Each command is a transaction: a row that it changes in
     place is stored, and an exception rejects the call and changes nothing. Only a command can write.
 
-    To deploy changed code, a new table, or a new field with a constant default, restart the nodes. The `class` statement
-    takes the keywords `name=`, `version=`, `before=` and `activate=` of `Replicated`, and one of its own:
+    To deploy changed code, a new table, or a new field with a constant default, restart the nodes. A rename also
+    needs `StoredAs`. The `class` statement takes the keywords `name=`, `version=`, `before=` and `activate=` of
+    `Replicated`, and one of its own:
 
     - `retired=["old_table", "User.nick"]`: the tables and fields that you have removed, and whose values you give up.
       Without it, a release that removes one and adds another does not start, because that may be a rename.

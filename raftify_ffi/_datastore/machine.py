@@ -51,11 +51,11 @@ from .kit.routing import is_kit_command, is_kit_method
 from .kit.slot import BothWatches, KitSlot
 from .queries.isolation import QueryIsolation
 from .queries.watches import Watches
-from .releases.advice import other_outcome_text, possible_rename_text
+from .releases.advice import other_outcome_text, possible_rename_text, unreadable_row_text
 from .releases.compatibility import Compatibility
 from .releases.merging import Edit, as_recorded
 from .releases.migrated_contents import migrated_contents
-from .releases.readable_rows import decode_all
+from .releases.readable_rows import decode_all, first_unknown_value
 from .releases.versions import datastore_facts, datastore_for, hash_of, have_same_types
 from .state.binding import ALARMS, Binding, fill_contents
 from .state.contents import Contents
@@ -379,7 +379,7 @@ class DatastoreMachine(Machine, Prepare):
         contents = None if binding is None else binding.contents  # a conversion starts without any
 
         async with checked_afterwards(self.node_host.replay_checks, index):
-            if binding is not None and (obstacle := self.compatibility.obstacle_to_migration()):
+            if binding is not None and (obstacle := await self._obstacle_to_migration(binding, format)):
                 self.snapshot_is_due.set()
                 raise stays_active(old, obstacle)
 
@@ -393,6 +393,13 @@ class DatastoreMachine(Machine, Prepare):
                     await self._end_migration(old, contents)
                 raise
             await self._end_migration(old, contents)
+
+    async def _obstacle_to_migration(self, binding: Binding, format: int) -> str:
+        found = self.compatibility
+        if obstacle := found.obstacle_to_migration(format):
+            return obstacle
+        unreadable = await Slices().run(first_unknown_value(binding, found.narrowed_fields()))
+        return unreadable and unreadable_row_text(self.interface, unreadable)
 
     async def _check_activated_types(self, version: int, index: int) -> None:
         """A replay must build the rows to which the later entries refer."""

@@ -1,4 +1,4 @@
-"""The error of a datastore's release that lacks a migration. `run` needs it without loading the code for classes."""
+"""The error of a datastore's release that lacks a marker or a migration. `run` needs it without loading the code for classes."""
 
 from .._errors import WrongDirectory
 

@@ -121,7 +121,6 @@ MOVED: Final = {
     "_replicated.datastore.machine": "_datastore.machine",
     "_replicated.datastore.merging": "_datastore.releases.merging",
     "_replicated.datastore.migration": "_datastore.releases.migrated_contents",
-    "_replicated.datastore.migration_source": "_datastore.releases.migration_source",
     "_replicated.datastore.quota": "_datastore.commands.quota",
     "_replicated.datastore.repair_run": "_datastore.admin.repair_run",
     "_replicated.datastore.repairs": "_datastore.admin.repairs",

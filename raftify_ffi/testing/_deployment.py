@@ -1,6 +1,6 @@
 """Compares two releases of a datastore for `rehearse`, to find out whether a restart is enough."""
 
-from .._datastore.releases.advice import short_advice
+from .._datastore.releases.advice import start_problems
 from .._datastore.releases.merging import as_recorded, merge
 from .._datastore.releases.retired import misspelled_entries
 from .._machine.deployment import Deployment
@@ -19,12 +19,13 @@ def compare_releases(new: Described, old: Described, active: int) -> Deployment 
         advice = f"keep the previous class, and write `version={active + 1}, before=…`"
         return Deployment(problems=[f"{own.class_name} has become a datastore; {advice}"])
 
-    differences = merge(as_recorded(previous.schema), own).differences
-    found = Deployment(activation=newest if newest > active else 0)
+    recorded = as_recorded(previous.schema)
+    differences = merge(recorded, own).differences
+    found = Deployment(problems=start_problems(recorded, own, active), activation=newest if newest > active else 0)
     for one in differences:
         if one.prevents_start:
-            found.problems.append(f"{one.text}; {short_advice(one, active)}")
-        elif found.activation and one.loses_data:
+            continue
+        if found.activation and one.loses_data:
             found.problems.append(f"{one.text}; the `before=` class must declare it, or the migration would lose data")
         else:
             found.changes.append(one.text)

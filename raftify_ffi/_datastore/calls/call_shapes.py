@@ -20,8 +20,8 @@ from ..._util.stored_objects import Objects
 from ..._values.codec.coders import decoder, encoder
 from ..._values.codec.renaming import Renaming
 from ..._values.codec.zones import EXACT_TIMES
+from ..._values.types.constant_factories import recorded_default
 from ..._values.types.converted_types import WrappedType
-from ..._values.types.defaults import is_constant_factory
 from ..._values.types.records import class_of
 from ..._values.types.renamed_types import as_stored
 from ..._values.types.type_info import ModelType, annotation_of, bare, objects_in
@@ -190,7 +190,7 @@ def _record(place: str, info: Any) -> Record:
 def _field(place: str, declared: seen.Field) -> RecordField:
     shape, default, factory = shape_of(place, declared.type), declared.default, declared.default_factory
     if factory is not NODEFAULT:
-        return RecordField(shape, declared.type, factory, is_constant_factory(factory))
+        return RecordField(shape, declared.type, factory, recorded_default(NODEFAULT, factory) is not NODEFAULT)
     if default is not NODEFAULT and default is not msgspec.UNSET:
         return RecordField(shape, declared.type, lambda: default, True)
     return RecordField(shape, declared.type, None, False, is_optional=not declared.required)

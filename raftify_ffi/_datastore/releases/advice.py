@@ -7,9 +7,18 @@ from typing import Final
 from ..._classes.definition.interface import Interface
 from ..._errors import WrongDirectory
 from ..._model.migration_needed import MigrationNeeded
-from ..state.schema import Schema
-from .merging import Difference, Edit
-from .migration_source import PLACEHOLDER, class_line, migration_source
+from ..state.schema import OwnSchema, Schema, own_schema
+from .merging import Difference, Edit, merge
+from .printed_code import (
+    PLACEHOLDER,
+    candidates_text,
+    class_line,
+    copied_module,
+    marker_text,
+    markers_source,
+    migration_source,
+)
+from .renames import Rename, likely_renames
 from .retired import misspelled_entries
 
 _MAX_LISTED: Final = 5
@@ -35,15 +44,16 @@ def refusal(
     """Explains why a release does not start. `successor` is the version that has this one as its `before=`."""
     kind = interface.cls.__name__
     found = [one for one in differences if one.prevents_start]
-    edits = {one.edit for one in found}
     summary = f"the cluster's state does not match this {kind}: {_listed(found)}."
     for text in misspelled_entries(interface.cls.__raftify_retired__, differences):
         summary += f" Its {text}"
 
-    if edits == {Edit.NO_DEFAULT}:
+    own = own_schema(interface.cls)
+    renames, marked = likely_renames(recorded, own)
+    if not renames and all(one.edit is Edit.NO_DEFAULT for one in found):
         return WrongDirectory(
-            f'{summary} The existing data needs a value for it, so give it a default such as `0` or `""`, or declare it '
-            "with `| None = None`"
+            f'{summary} The existing data needs a value for it, so give it a default such as `0` or `""`, a factory such '
+            "as `list` or a record with such defaults, or declare it with `| None = None`"
         )
     if successor is not None:
         return WrongDirectory(
@@ -51,29 +61,69 @@ def refusal(
             f"release; undo these changes in {kind} and its records"
         )
 
-    paragraphs = [
-        f"{summary} To keep the values, migrate them. Replace the first line of the class, and any `upgrade`, with this:",
-        migration_source(interface, recorded),
-        f"Check `upgrade`, and supply any value that is `{PLACEHOLDER}`. Then {_activation(interface.version + 1)}.",
-    ]
+    if renames:
+        advice = _rename_advice(interface, renames, _obstacles(recorded, marked))
+    else:
+        advice = _migration_advice(interface, recorded, own)
+
     if all(one.to_retire for one in found):
         keyword = _retired_keyword(interface, (entry for one in found for entry in one.to_retire))
-        paragraphs[-1] += f" If you no longer need the old values, add `{keyword}` to the class {kind} instead."
-    elif edits == {Edit.POSSIBLE_RENAME}:
-        paragraphs[-1] += " If this is no rename, keep declaring what it lacks instead."
-    return MigrationNeeded("\n\n".join(paragraphs).removesuffix("."))
+        advice += f". If you no longer need the old values, add `{keyword}` to the class {kind} instead"
+    elif renames:
+        advice += f". If this is no rename, migrate: {_migration_outline(interface, interface.version)}"
+    elif all(one.edit is Edit.POSSIBLE_RENAME for one in found):
+        advice += ". Or keep declaring the values that it lacks: an enum member can change its name and keep its value"
+    return MigrationNeeded(f"{summary} {advice}")
 
 
-def short_advice(difference: Difference, active: int) -> str:
-    """Says how to get a release started that has this difference."""
+def _obstacles(recorded: Schema, own: OwnSchema) -> list[Difference]:
+    return [one for one in merge(recorded, own).differences if one.prevents_start]
+
+
+def _rename_advice(interface: Interface, renames: list[Rename], remaining: list[Difference]) -> str:
+    outcome = "A restart is then enough"
+    if remaining:
+        outcome = f"Deploy that by itself first, because the rest needs more than a marker ({_listed(remaining)})"
+    return (
+        f"To rename a field, keep its stored name with a marker:\n\n{markers_source(interface, renames)}\n\n{outcome}"
+    )
+
+
+def _migration_advice(interface: Interface, recorded: Schema, own: OwnSchema) -> str:
+    return (
+        "To change a type with restarts alone, add a new field, backfill it, and retire the old one. Or migrate: "
+        f"{_copy_advice(interface, interface.version)}, and write:\n\n{migration_source(interface, recorded, own)}\n\n"
+        f"Check `upgrade`, and supply each `{PLACEHOLDER}`. Then {_activation(interface.version + 1)}"
+    )
+
+
+def start_problems(recorded: Schema, own: OwnSchema, active: int) -> list[str]:
+    """Says in a line each why a release would not start, and how to get it started. This needs no class."""
+    renames, marked = likely_renames(recorded, own)
+    problems = [f"{one.text}; {_short_advice(one, active)}" for one in _obstacles(recorded, marked)]
+    if not renames:
+        return problems
+
+    found = _obstacles(recorded, own)
+    markers = ", and ".join(
+        f"if {one.owner}.{one.name} was {candidates_text(one)}, annotate it with `{marker_text(one)}`"
+        for one in renames
+    )
+    return [f"{_listed(found)}; {markers}{_retiring_advice(found)}", *problems]
+
+
+def _short_advice(difference: Difference, active: int) -> str:
     if difference.edit is Edit.NO_DEFAULT:
         return "give it one, or declare it with `| None = None`"
-    text = f"keep the previous class, and write `version={active + 1}, before=…`"
-    if difference.to_retire:
-        text += (
-            f". If you no longer need the old values, list {', '.join(map(repr, difference.to_retire))} in `retired=`"
-        )
-    return text
+    return (
+        "add a new field, backfill it and retire the old one, or keep the previous class, and write "
+        f"`version={active + 1}, before=…`{_retiring_advice([difference])}"
+    )
+
+
+def _retiring_advice(differences: list[Difference]) -> str:
+    entries = [repr(entry) for one in differences for entry in one.to_retire]
+    return f". If you no longer need the old values, list {', '.join(entries)} in `retired=`" if entries else ""
 
 
 def conflict_text(conflicts: list[Difference]) -> str:
@@ -92,23 +142,34 @@ def possible_rename_text(differences: list[Difference]) -> str:
 
 
 def uncovered_text(before: Interface, differences: list[Difference]) -> str:
-    kind = before.cls.__name__
     text = (
-        f"{kind} does not cover the recorded schema ({_listed(differences)}), so the migration would lose data; declare "
-        f"that in {kind} and its records"
+        f"the `before=` class {_full_name(before)} does not cover the recorded schema ({_listed(differences)}), so the "
+        "migration would lose data; declare that in this class and its records"
     )
     if entries := [entry for one in differences for entry in one.to_retire]:
-        text += f", or give it up with `{_retired_keyword(before, entries)}` in the class {kind}"
+        text += f", or give it up with `{_retired_keyword(before, entries)}` in its keywords"
     return text
 
 
-def _migration_outline(interface: Interface, active: int) -> str:
-    kind = interface.cls.__name__
-    version = f", version={active}" if active > 1 else ""
+def unreadable_row_text(before: Interface, where: str) -> str:
     return (
-        f"keep the previous class and its records, rename it to {kind}V{active}, and add `name={json.dumps(interface.name)}"
-        f"{version}` to its keywords. Then write `{class_line(interface, active)}`, {_activation(active + 1)}"
+        f"the `before=` class {_full_name(before)} cannot read {where}, because its type lacks a stored value, such as "
+        "None; change that with `raftify_cli table set`, or allow the value in this class. `raftify_cli rehearse` lists "
+        "such rows"
     )
+
+
+def _full_name(interface: Interface) -> str:
+    """The classes of a migration usually have the same name."""
+    return f"{interface.cls.__module__}.{interface.cls.__name__}"
+
+
+def _copy_advice(interface: Interface, active: int) -> str:
+    return f"copy the previous release's module, with its records, to {copied_module(interface, active)}.py"
+
+
+def _migration_outline(interface: Interface, active: int) -> str:
+    return f"{_copy_advice(interface, active)}. Then write `{class_line(interface, active)}`, {_activation(active + 1)}"
 
 
 def version_without_migration_text(interface: Interface, active: int, was_datastore: bool) -> str:
@@ -123,8 +184,8 @@ def version_without_migration_text(interface: Interface, active: int, was_datast
     undo = "remove `version=`" if active == 1 else f"write `version={active}`"
     return (
         f"{text} If this state predates a migration that you have since removed, use a release that still has it. A "
-        f"datastore needs no new version for changed code, or for added tables and fields, so {undo}. For a rename or "
-        f"another change of type, {_migration_outline(interface, active)}"
+        "datastore needs no new version for changed code, for added tables and fields, or for a rename with "
+        f"StoredAs, so {undo}. To migrate the data, {_migration_outline(interface, active)}"
     )
 
 

@@ -2,6 +2,7 @@
 
 from ..._classes.definition.interface import Interface
 from ..._errors import WrongDirectory
+from ..._formats import NARROWED_MIGRATION_FORMAT, NEWEST_FORMAT
 from ..state.schema import Schema, encode_schema, own_schema
 from .advice import conflict_text, refusal, uncovered_text
 from .merging import as_recorded, merge
@@ -38,9 +39,14 @@ class Compatibility:
     def misspelled_entries(self) -> list[str]:
         return misspelled_entries(self._interface.cls.__raftify_retired__, self.differences)
 
-    def obstacle_to_migration(self) -> str:
-        """Returns why the next version must not be activated, or `""`."""
-        uncovered = [one for one in self.differences if one.loses_data]
+    def narrowed_fields(self) -> list[str]:
+        """Returns the tables and other fields of the class that may hold a value which this release cannot read."""
+        return sorted({name for one in self.differences if one.is_narrowing for name in one.fields})
+
+    def obstacle_to_migration(self, format: int = NEWEST_FORMAT) -> str:
+        """Returns why the next version must not be activated in this library format, whatever the rows hold, or `""`."""
+        ignores_rows = format < NARROWED_MIGRATION_FORMAT
+        uncovered = [one for one in self.differences if one.loses_data or (ignores_rows and one.is_narrowing)]
         if self._successor is None or not uncovered:
             return ""
         return uncovered_text(self._interface, uncovered)

@@ -15,7 +15,7 @@ class Edit(enum.Enum):
 
     #: It has a table, a field or a value that is not recorded.
     ADDED = enum.auto()
-    #: It lacks one, as after a rollback.
+    #: It lacks one, as after a rollback, or requires a field that may be absent.
     MISSING = enum.auto()
     #: It lacks a table or a field, and lists it in `retired=`.
     RETIRED = enum.auto()
@@ -43,9 +43,14 @@ class Difference(NamedTuple):
         return self.edit in (Edit.NO_DEFAULT, Edit.CHANGED)
 
     @property
+    def is_narrowing(self) -> bool:
+        """Whether the release lacks only a value, so that the rows decide whether it can read them."""
+        return self.edit is Edit.MISSING and not self.to_retire
+
+    @property
     def loses_data(self) -> bool:
         """Whether a migration could not read all of the data, if this release were its `before=` class."""
-        return self.is_conflict or self.edit is Edit.MISSING
+        return self.is_conflict or (self.edit is Edit.MISSING and not self.is_narrowing)
 
     @property
     def prevents_start(self) -> bool:
@@ -66,7 +71,8 @@ def merge(recorded: Schema, own: OwnSchema) -> Merged:
     added, missing = [], []
 
     for name in sorted(old_fields.keys() | new_fields.keys()):
-        old, new, where = old_fields.get(name), new_fields.get(name), f"{own.class_name}.{name}"
+        old, new = old_fields.get(name), new_fields.get(name)
+        where = f"{own.class_name}.{name if new is None else new.attribute}"
         merger = _FieldMerger(name, own.retired)
         if old is not None and new is not None:
             merged = merger.merge_field(where, old, new)
@@ -86,20 +92,13 @@ def merge(recorded: Schema, own: OwnSchema) -> Merged:
     return Merged(Schema([one for one in fields if not one.is_outbox], outboxes), differences)
 
 
-def covers(recorded: list[Member], own: list[Member]) -> bool:
-    """Whether a type has everything that the recorded one has, and at most additions that need no migration."""
-    merger = _FieldMerger("", frozenset())
-    merger.merge_field("", Field("", recorded), Field("", own))
-    return all(one.edit is Edit.ADDED for one in merger.differences)
-
-
 def as_recorded(schema: Schema) -> Schema:
     """Removes what concerns only this release."""
     return Schema(list(map(_plain_field, schema.fields)), list(map(_plain_field, schema.outboxes)))
 
 
 def _plain_field(field: Field) -> Field:
-    return replace(field, type=_plain_type(field.type), is_retired=False)
+    return replace(field, type=_plain_type(field.type), is_retired=False, declared_name="")
 
 
 def _plain_type(members: list[Member]) -> list[Member]:
@@ -138,7 +137,8 @@ class _FieldMerger:
 
     def merge_field(self, where: str, old: Field, new: Field) -> Field:
         if old.is_optional != new.is_optional:
-            self._note(Edit.CHANGED, f"{where} has become {'optional' if new.is_optional else 'required'}")
+            edit = Edit.CHANGED if _can_be_absent(new) else Edit.MISSING  # a default would hide that a row lacks it
+            self._note(edit, f"{where} has become {'optional' if new.is_optional else 'required'}")
         default = new.default if old.default is None else old.default
         return replace(old, type=self._merge_type(where, old.type, new.type), default=default)
 
@@ -200,7 +200,7 @@ class _FieldMerger:
 
         for name in names if old.is_array else sorted(names):
             entry = f"{new.class_name}.{name}"
-            place = f"{where}.{name}"
+            place = f"{where}.{new_fields[name].attribute if name in new_fields else name}"
             if name not in old_fields:
                 fields.append(_plain_field(new_fields[name]))
                 added += [name] if self.note_added(place, new_fields[name]) is Edit.ADDED else []

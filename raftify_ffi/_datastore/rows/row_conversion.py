@@ -22,7 +22,7 @@ from ..._values.types.records import class_of
 from ..._values.types.renamed_types import declared_key
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member
 from ..._values.types.type_info import annotation_of, flattened
-from .unknown_value import unreadable_value
+from .unknown_value import absent_value, unreadable_value
 
 _encode: Final = msgpack.Encoder().encode
 _read_map: Final = msgpack.Decoder(dict[str, Raw]).decode
@@ -123,6 +123,7 @@ class StoredType:
             return self._with_parts(data, StoredType.to_own)
         entries = record.read_stored(data)
         record.take_unknown(entries)
+        record.check_required(entries)
         record.convert_fields(entries, StoredType.to_own)
         return record.write_own(entries)
 
@@ -235,6 +236,10 @@ class StoredRecord:
             stored_type, field_info = self._recorded[field.name].type, None if declared is None else declared.type
             self.fields[field.name] = StoredType(place, field.type, stored_type, field_info)
         self.unknown = {name: field for name, field in self._recorded.items() if name not in self.fields}
+        #: The fields that this release requires, although a stored record may lack them.
+        self.newly_required = [
+            one.name for one in own.fields if self._recorded[one.name].is_optional and not one.is_optional
+        ]
         self.plain_fields = [name for name, field in self.fields.items() if not field.all_records]
 
         #: The order in which its encoder writes the fields.
@@ -257,7 +262,7 @@ class StoredRecord:
 
     @property
     def has_optional_fields(self) -> bool:
-        return bool(self._recorded_defaults or self.unknown)
+        return bool(self._recorded_defaults or self.unknown or self.newly_required)
 
     def has_tag_of(self, data: bytes) -> bool:
         assert self._own.tag is not None  # otherwise it would be the only record of its union
@@ -295,6 +300,11 @@ class StoredRecord:
                 values[name] = defaults[name]
                 unset.add(name)
         return Entries(values, unset)
+
+    def check_required(self, entries: Entries) -> None:
+        for name in self.newly_required:
+            if name not in entries.values:
+                raise absent_value(self.fields[name]._where)
 
     def take_unknown(self, entries: Entries) -> Entries:
         """Removes and returns the fields that this release does not declare."""

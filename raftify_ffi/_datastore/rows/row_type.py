@@ -313,7 +313,8 @@ class _AdaptedRowType(RowType):
         self.has_unknown_fields = any(record.unknown for record in records)
         self._has_other_defaults = any(record.has_other_defaults for record in records)
         self._has_other_order = any(record.has_other_order for record in records)
-        self._has_other_fields = self.has_unknown_fields or self._has_other_defaults
+        may_lack_fields = any(record.newly_required for record in records)
+        self._has_other_fields = self.has_unknown_fields or self._has_other_defaults or may_lack_fields
         self.differs = self._has_other_fields or bool(values)
         #: It can also match within other values.
         self._find_unknown_value = re.compile(b"|".join(map(re.escape, values))).search if values else None

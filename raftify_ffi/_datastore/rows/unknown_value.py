@@ -18,7 +18,16 @@ def unreadable_value(where: str, value: Any) -> Refused:
     """For an enum member, a `Literal` value or None."""
     text = (
         f"{where} holds the value {reprlib.repr(value)}, which this release's type does not have; run a release that has "
-        "it on this node, and retry"
+        "it on this node and retry, or change that value with `raftify_cli table set`"
+    )
+    return noted(Refused(text, code=UNKNOWN_VALUE, data={"field": where}))
+
+
+def absent_value(where: str) -> Refused:
+    """For a key of a `TypedDict`, or a field whose default was `UNSET`."""
+    text = (
+        f"{where} has no value, but this release requires one; run a release in which it is optional on this node and "
+        "retry, or give it a value with `raftify_cli table set`"
     )
     return noted(Refused(text, code=UNKNOWN_VALUE, data={"field": where}))
 

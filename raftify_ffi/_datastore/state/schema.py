@@ -21,8 +21,8 @@ from ..._values.codec.lossless import is_lossless
 from ..._values.codec.row_codec import RowEncoder
 from ..._values.types.annotations import analyze_type
 from ..._values.types.any_as_json import with_any_as_json
+from ..._values.types.constant_factories import recorded_default
 from ..._values.types.converted_types import MemberLiteral, WrappedType
-from ..._values.types.defaults import constant_default
 from ..._values.types.json_type import JsonType
 from ..._values.types.records import class_of
 from ..._values.types.renamed_types import as_stored
@@ -71,14 +71,14 @@ def own_schema(cls: type[Any]) -> OwnSchema:
     for name, declared in getattr(cls, "__dataclass_fields__", {}).items():
         if name in layout.fields and name not in layout.tables:
             default = NODEFAULT if declared.default is dataclasses.MISSING else declared.default
-            default = constant_default(default, declared.default_factory)
+            default = recorded_default(default, declared.default_factory)
             data = _Describer(has_defaults=True).encoded(layout.fields[name].info, default)
             field = fields[layout.stored_names[name]]
             fields[field.name] = replace(field, default=field.default or data)
 
     describer = _Describer(has_defaults=True, has_class_names=True)
     outboxes = [
-        Field(layout.stored_names[name], [Member(OUTBOX, [describer.members(kind.stored)])])
+        describer.named(name, Field(layout.stored_names[name], [Member(OUTBOX, [describer.members(kind.stored)])]))
         for name, kind in layout.outboxes.items()
     ]
     return OwnSchema(cls.__name__, Schema(list(fields.values()), _by_name(outboxes)), cls.__raftify_retired__)
@@ -100,10 +100,11 @@ def schema_of(layout: Layout, *, has_defaults: bool = True, has_class_names: boo
     for name, kind in layout.fields.items():
         stored_name, members = layout.stored_names[name], describer.members(kind.stored)
         if name in layout.tables:
-            fields.append(Field(stored_name, [Member(TABLE, members[0].items)]))
+            field = Field(stored_name, [Member(TABLE, members[0].items)])
         else:
             default = layout.marked[name].default() if name in layout.marked else layout.initial.get(name, NODEFAULT)
-            fields.append(Field(stored_name, members, describer.encoded(kind.info, default)))
+            field = Field(stored_name, members, describer.encoded(kind.info, default))
+        fields.append(describer.named(name, field))
     return Schema(_by_name(fields))
 
 
@@ -111,6 +112,9 @@ class _Describer:
     def __init__(self, has_defaults: bool, has_class_names: bool = False) -> None:
         self._has_defaults = has_defaults
         self._has_class_names = has_class_names
+
+    def named(self, name: str, field: Field) -> Field:
+        return replace(field, declared_name=name) if self._has_class_names and name != field.name else field
 
     def members(self, info: seen.Type) -> list[Member]:
         found, choices = [], Member(VALUES)
@@ -155,10 +159,11 @@ class _Describer:
 
         fields = []
         for one in info.fields:
-            default = constant_default(one.default, one.default_factory)
+            default = recorded_default(one.default, one.default_factory)
             has_default = one.default is not NODEFAULT or one.default_factory is not NODEFAULT
             is_optional = not (one.required or has_default or is_array)
-            fields.append(Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional))
+            field = Field(one.encode_name, self.members(one.type), self.encoded(one.type, default), is_optional)
+            fields.append(self.named(one.name, field))
         fields = fields if is_array else _by_name(fields)
         record = Member(RECORD, fields=fields, tag=tag, is_array=is_array, is_model=isinstance(info, ModelType))
         return replace(record, class_name=class_of(info).__name__) if self._has_class_names else record

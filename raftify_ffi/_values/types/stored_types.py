@@ -49,6 +49,12 @@ class Field(msgspec.Struct, omit_defaults=True):
     is_optional: bool = False
     #: Whether this release has given up the values. Only a merged schema has it, and it is never recorded.
     is_retired: bool = False
+    #: Its name in the code, if that is another one. Only `OwnSchema` has it.
+    declared_name: str = ""
+
+    @property
+    def attribute(self) -> str:
+        return self.declared_name or self.name
 
     @property
     def is_table(self) -> bool:

@@ -11,7 +11,7 @@ from raftify_ffi import ApplyError, Raft, RaftError, Refused, WrongDirectory, ru
 from raftify_ffi.testing import quick_config
 from support.harness import LoopCluster, free_addrs, one_node
 from support.polling import TIMEOUT, until
-from support.replicated.datastore_sources import load, with_printed_migration
+from support.replicated.datastore_sources import load, with_printed_markers, with_printed_migration
 from support.running.cli_runner import raftify_cli
 
 FIRST = """
@@ -32,6 +32,7 @@ class Desk(Datastore):
         self.notes[1] = text
 """
 RENAMED = FIRST.replace("nick:", "name:")
+RETYPED = FIRST.replace("id: int\n", "id: float\n")
 RAISED_VERSION = FIRST.replace("Desk(Datastore", "Desk(Datastore, version=2")
 
 
@@ -63,7 +64,7 @@ async def deploy(cluster, releases, node, source):
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 @pytest.mark.parametrize("changed_code", ["report", pytest.param("refuse", marks=pytest.mark.deep)])
-async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, has_snapshot, changed_code):
+async def test_a_refused_start_prints_a_marker_and_damages_nothing(tmp_path, has_snapshot, changed_code):
     def node(source):
         timeout = TIMEOUT if has_snapshot else 0
         settings = {"changed_code": changed_code, "accept_code": "0123456789ab"}  # neither has an effect
@@ -76,12 +77,11 @@ async def test_a_refused_start_prints_a_migration_and_damages_nothing(tmp_path, 
         async with node(RENAMED):
             pytest.fail("the node has started")
     message = str(raised.value)
-    assert message.index("before=DeskV1") < message.index("retired=") < message.index("you can delete")
+    assert message.index('StoredAs("nick")') < message.index("retired=") < message.index("you can delete")
 
     async with node(FIRST) as raft:
         await call(raft, "add", 2)
-    async with node(with_printed_migration(RENAMED, message)) as raft:
-        await raft.set_version(2)
+    async with node(with_printed_markers(RENAMED, message)) as raft:
         assert await raft.read(users_of) == {1: (1, "ann"), 2: (2, "ann")}
 
 
@@ -94,8 +94,8 @@ def test_run_prints_the_migration_with_its_line_breaks(tmp_path):
 
     asyncio.run(first_release())
     with pytest.raises(SystemExit, match="did not start") as raised:
-        run(load(RENAMED).Desk(), nodes=nodes, node_id=1, config=quick_config(tmp_path))
-    assert load(with_printed_migration(RENAMED, str(raised.value))).DeskV1
+        run(load(RETYPED).Desk(), nodes=nodes, node_id=1, config=quick_config(tmp_path))
+    assert load(with_printed_migration(RETYPED, str(raised.value), FIRST)).Desk.upgrade
 
 
 async def test_a_refused_release_activates_no_version(tmp_path):

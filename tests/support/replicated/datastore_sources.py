@@ -12,9 +12,9 @@ import enum
 from dataclasses import dataclass, field
 from datetime import date, datetime
 from decimal import Decimal
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict
 import msgspec, pydantic
-from raftify_ffi import Datastore, Table, Timed, command, query
+from raftify_ffi import Datastore, Index, Outbox, Table, Timed, command, query
 """
 
 _numbers = itertools.count()
@@ -28,8 +28,26 @@ def load(source: str) -> Any:
     return module
 
 
-def with_printed_migration(source: str, message: str) -> str:
-    """Replaces the first line of `Desk` by the code in an error, as the error says."""
-    printed = re.search(r"with this:\n\n(.*)\n\nCheck `upgrade`", message, re.DOTALL)
+def with_printed_markers(source: str, message: str) -> str:
+    """Gives the fields of a source the annotations in an error, and keeps their defaults."""
+    printed = re.search(r"with a marker:\n\n(.*?)\n\n(class .*)\n\n", message, re.DOTALL)
     assert printed is not None, message
+
+    source = textwrap.dedent(source)
+    for block in printed[2].split("\n\n"):
+        head, *lines = block.splitlines()
+        for line in lines:
+            declaration = rf"^({head.removesuffix(':')}\b.*?\n){line.partition(':')[0]}: [^\n]*?(?= = |\n)"
+            source = re.sub(
+                declaration, rf"\1{line.partition('  #')[0]}", source, count=1, flags=re.DOTALL | re.MULTILINE
+            )
+    return f"{printed[1]}\n{source}"
+
+
+def with_printed_migration(source: str, message: str, previous: str) -> str:
+    """Replaces the first line of `Desk` by the code in an error. The module that it imports gets the `previous` source."""
+    printed = re.search(r"and write:\n\n(import (\w+)\n.*)\n\nCheck `upgrade`", message, re.DOTALL)
+    assert printed is not None, message
+
+    sys.modules[printed[2]] = load(previous)
     return re.sub(r"^class Desk\(.*:$", lambda _: printed[1], textwrap.dedent(source), flags=re.MULTILINE)

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from support.harness import free_addrs, one_node
-from support.replicated.datastore_sources import HEADER, load, with_printed_migration
+from support.replicated.datastore_sources import HEADER, load, with_printed_markers, with_printed_migration
 from support.running.cli_runner import answer, failure, raftify_cli
 
 FIRST = """
@@ -24,6 +24,7 @@ class Desk(Datastore):
         self.users[name] = User("gone" if name == "bob" else "new")
 """
 RENAMED = FIRST.replace("nick:", "name:")
+RETYPED = FIRST.replace('nick: str = ""', 'nick: bytes = b""')
 #: Every kind of edit that needs no migration.
 EDITED = (
     RENAMED.replace("old: int = 0", "notes: Table[int, str]\n    count: int = 5")
@@ -81,7 +82,7 @@ def test_a_restart_is_enough_for_the_listed_edits(data, arguments):
 @pytest.mark.parametrize("arguments", SOURCES)
 @pytest.mark.parametrize(
     ("source", "problem"),
-    [(RENAMED, "adds name and lacks nick"), (FIRST.replace("(Datastore", "(Datastore, version=2"), "`before=`")],
+    [(RENAMED, 'StoredAs("nick")'), (FIRST.replace("(Datastore", "(Datastore, version=2"), "`before=`")],
     ids=["rename", "version"],
 )
 def test_a_missing_migration_fails(data, arguments, source, problem):
@@ -93,14 +94,26 @@ def test_a_missing_migration_fails(data, arguments, source, problem):
 
 
 @pytest.mark.deep
+def test_the_printed_marker_passes_with_a_restart(data):
+    marked = with_printed_markers(RENAMED, rehearse(data, RENAMED, "backup").stderr)
+
+    for arguments in SOURCES:
+        report = answer(rehearse(data, marked, *arguments.values[0]))
+        assert (report["restart_is_enough"], report["changes"], report["problems"]) == (True, [], [])
+
+
+@pytest.mark.deep
 def test_the_printed_migration_passes_and_needs_an_activation(data):
-    migrated = with_printed_migration(RENAMED, rehearse(data, RENAMED, "backup").stderr)
+    printed = with_printed_migration(RETYPED, rehearse(data, RETYPED, "backup").stderr, FIRST)
+    migrated = printed.replace("nick=...", "nick=row.nick.encode()")
+    (copy := data / "new" / "desk_v1.py").write_text(HEADER + FIRST)
 
     for arguments in SOURCES:
         report = answer(rehearse(data, migrated, *arguments.values[0]))
         assert (report["restart_is_enough"], report["version_to_activate"], report["problems"]) == (False, 2, [])
 
-    done = rehearse(data, migrated.replace("    old: int = 0\n", "", 1), "backup")
+    copy.write_text(HEADER + FIRST.replace("    old: int = 0\n", ""))
+    done = rehearse(data, migrated, "backup")
     assert done.returncode == 1
     assert "does not cover the recorded schema" in done.stderr
 
