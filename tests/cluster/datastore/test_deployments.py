@@ -12,11 +12,11 @@ from raftify_ffi import RaftError, RaftServiceClient
 from raftify_ffi.testing import Cluster
 from support.harness import peer_list
 from support.polling import TIMEOUT, until
-from support.replicated.datastore_edits import ADDITIONS, RECORD_HEADS, Origin, Release, number_of
+from support.replicated.datastore_edits import ADDITIONS, RECIPES, RECORD_HEADS, Origin, Phase, Release, number_of
 from support.replicated.datastore_writers import Writer, view
 from support.running.cli_runner import answer, raftify_cli
 
-EDITS = [*ADDITIONS, "field", "none", "retire", "retire", "before", "body"]
+EDITS = [*ADDITIONS, *RECIPES, "field", "none", "retire", "retire", "rename", "rename", "before", "body"]
 #: How many releases a rollback may go back.
 MAX_ROLLBACK = 3
 
@@ -65,8 +65,10 @@ class Deployment:
             else:
                 caller, release = client, rng.choice(self.releases[self.oldest :])
 
-            if rng.random() < 0.2:
+            if (choice := rng.random()) < 0.2:
                 await writer.read(caller, release)
+            elif choice < 0.3:
+                await writer.read_accounts(caller, release)
             else:
                 await writer.write(caller, release, self.oldest, client)
             await asyncio.sleep(0.005)
@@ -108,6 +110,17 @@ class Deployment:
         await self.lead(follower)
         if self.random.random() < 0.5:
             await self.lead(leader)
+
+    async def finish_phase(self, edit):
+        """Prepares the next phase of a recipe. Afterwards, neither the earlier releases nor their backups work."""
+        await self.roll_out()
+        newest = self.releases[-1]
+        self.oldest = newest.number
+        await self.wait_for_writes()  # calls of earlier releases have ended
+        if newest.phases[edit] is Phase.ADDED:
+            await self.cluster.call(newest.module.Desk.backfill)
+        self.backups.clear()
+        await self.back_up()
 
     async def roll_out(self, release=None):
         release = release or self.releases[-1]
@@ -188,7 +201,7 @@ class Deployment:
         """Every node must run the newest release."""
         newest = self.releases[-1]
         names = newest.names("field", "detail")
-        items = {key: view(row, names) for writer in self.writers for key, row in writer.model.items.items()}
+        items = {key: view(row, names, newest) for writer in self.writers for key, row in writer.model.items.items()}
         others = {name: self.writers[0].model.others.get(name, number_of(name)) for name in newest.names("setting")}
         for name in newest.names("table"):
             others[name] = {key: row for one in self.writers for key, row in one.model.others.get(name, {}).items()}
@@ -196,8 +209,10 @@ class Deployment:
         for node in self.cluster.nodes:
             steps, found, found_others = await node.raft.call(newest.module.Desk.contents)
             assert steps == {writer.name: writer.last_step for writer in self.writers}
-            assert {key: view(row, names) for key, row in found.items()} == items
+            assert {key: view(row, names, newest) for key, row in found.items()} == items
             assert found_others == others
+            for writer in self.writers:
+                assert await node.raft.call(newest.module.Desk.balances, writer.name) == writer.model.balances()
         await self.assert_equal_digests()
 
 
@@ -205,6 +220,12 @@ async def deploy(directory, origin, seed, edits, faults_per_edit):
     deployment = Deployment(directory, origin, seed)
     rng = deployment.random
     faults = ["roll_out", "roll_back", "crash", "crash_all", "transfer", "snapshot_all", "install_snapshot", "back_up"]
+
+    async def try_with_faults(edit):
+        await deployment.try_release(edit)
+        for fault in rng.sample(faults, faults_per_edit):
+            print(f"release {deployment.releases[-1].number} ({edit}): {fault}")
+            await getattr(deployment, fault)()
 
     async with deployment.cluster:
         async with deployment.load():
@@ -215,10 +236,10 @@ async def deploy(directory, origin, seed, edits, faults_per_edit):
         for half in (edits[: len(edits) // 2], edits[len(edits) // 2 :]):
             async with deployment.load():
                 for edit in half:
-                    await deployment.try_release(edit)
-                    for fault in rng.sample(faults, faults_per_edit):
-                        print(f"release {deployment.releases[-1].number} ({edit}): {fault}")
-                        await getattr(deployment, fault)()
+                    await try_with_faults(edit)
+                    while edit in RECIPES and deployment.releases[-1].phases[edit] < RECIPES[edit].last_phase:
+                        await deployment.finish_phase(edit)
+                        await try_with_faults(edit)
             await deployment.assert_equal_digests()  # while releases are mixed
 
             async with deployment.load():
@@ -231,8 +252,8 @@ async def deploy(directory, origin, seed, edits, faults_per_edit):
     print(sum((writer.outcomes for writer in deployment.writers), Counter()))
 
 
-async def test_no_acknowledged_value_changes_while_fields_and_values_are_added(tmp_path):
-    await deploy(tmp_path, Origin.FOUNDED, 0, ["field", "status"], faults_per_edit=1)
+async def test_no_acknowledged_value_changes_while_fields_and_values_are_added_and_renamed(tmp_path):
+    await deploy(tmp_path, Origin.FOUNDED, 0, ["field", "rename", "status"], faults_per_edit=1)
 
 
 @pytest.mark.deep

@@ -10,7 +10,7 @@ from typing import Any
 from raftify_ffi import Closed, RaftError, Refused, ResultLost
 from support.polling import TIMEOUT
 
-from .datastore_edits import RETIRABLE, Release, number_of
+from .datastore_edits import RECIPES, RETIRABLE, Release, number_of
 
 #: The codes for a call that needs more than one of its releases has.
 _RELEASE_CODES = ("raftify.other_release", "raftify.unknown_value")
@@ -23,6 +23,11 @@ class Model:
     items: dict[str, dict[str, Any]] = field(default_factory=dict)
     #: The added tables, and the added fields of the class.
     others: dict[str, Any] = field(default_factory=dict)
+    accounts: dict[str, int] = field(default_factory=dict)
+
+    def balances(self) -> dict[str, list[int]]:
+        """An account has its number once for each recipe."""
+        return {key: [value] * len(RECIPES) for key, value in self.accounts.items()}
 
 
 @dataclass
@@ -36,14 +41,14 @@ class Step:
     needs: list[str]
 
 
-def view(row: Any, names: Sequence[str]) -> dict[str, Any] | None:
-    """Returns the first fields of a row of the model or of an `Item`, and the added ones that have these names."""
+def view(row: Any, names: Sequence[str], release: Release) -> dict[str, Any] | None:
+    """Returns the first fields of a row of the model or of the release's `Item`, and the added ones that have these names."""
     if row is None:
         return None
 
     def get(record: Any, name: str) -> Any:
         if not isinstance(record, dict):
-            return getattr(record, name)
+            return getattr(record, release.attribute(name))
         return record[name] if name in record else number_of(name)
 
     shown = {name: get(row, name) for name in ("stamp", "size", *(one for one in names if one.startswith("field")))}
@@ -77,7 +82,7 @@ class Writer:
         self._steps += 1
         method = getattr(release.module.Desk, step.command)
         try:
-            leader, row = await caller.within(TIMEOUT).call(method, step.key, self._steps, **step.arguments)
+            leader, row = await caller.within(TIMEOUT).call(method, step.key, self._steps, **release.keywords(step.arguments))
         except Refused as refusal:
             self._check_refusal(refusal, step, oldest)
         except ResultLost:
@@ -88,7 +93,8 @@ class Writer:
             await self._resolve(step, error, fallback)
         else:
             self._keep(step.model, "acknowledged")
-            self._check_row(step.key, row, release, leader)
+            if step.command != "set_account":
+                self._check_row(step.key, row, release, leader)
 
     async def read(self, caller: Any, release: Release) -> None:
         key = self._key()
@@ -102,6 +108,16 @@ class Writer:
                 raise
         else:
             self._check_row(key, row, release, node)
+
+    async def read_accounts(self, caller: Any, release: Release) -> None:
+        """No release refuses this, whichever fields it has."""
+        try:
+            balances = await caller.within(TIMEOUT).call(release.module.Desk.balances, self.name)
+        except RaftError as error:
+            if isinstance(error, Refused) or not _is_from_restart(error):
+                raise
+        else:
+            assert balances == self.model.balances()
 
     def rewind(self, step: int) -> None:
         """Called after a restore."""
@@ -129,7 +145,7 @@ class Writer:
 
     def _check_row(self, key: str, row: Any, caller: Release, node: int) -> None:
         common = set(caller.added) & set(self._releases[node].added) - set(self._releases[-1].retired)
-        assert view(row, [*common]) == view(self.model.items.get(key), [*common]), (key, caller.number, node)
+        assert view(row, [*common], caller) == view(self.model.items.get(key), [*common], caller), (key, caller.number, node)
 
     def _key(self) -> str:
         return f"{self.name}{self._random.randrange(6)}"
@@ -145,6 +161,9 @@ class Writer:
     def _choose(self, release: Release) -> Step:
         rng, key = self._random, self._key()
         step = Step("", key, {}, copy.deepcopy(self.model), self._needs_of_row(key))
+        if rng.random() < 0.2:
+            value = step.model.accounts[key] = rng.randrange(1000)
+            return Step("set_account", key, {"value": value}, step.model, [])
         if key not in step.model.items:
             if step.model.items and rng.random() < 0.3:
                 return self._move(step)
@@ -167,8 +186,8 @@ class Writer:
         step.model.items[step.key] = row
 
         module = release.module
-        typed = {"status": module.Status.status0, "parts": [module.Part(**part) for part in parts]}
-        step.command, step.arguments = "insert", {"item": module.Item(**row | typed)}
+        typed = {"status": module.Status.status0, "parts": [module.Part(**release.keywords(part)) for part in parts]}
+        step.command, step.arguments = "insert", {"item": module.Item(**release.keywords(row | typed))}
         return step
 
     def _move(self, step: Step) -> Step:
