@@ -20,6 +20,8 @@ nav:
       - 11. Maintain: maintain.md
       - 12. Guarantees: guarantees.md
   - Add-ons:
+      - Change stored data:
+          - guides/datastore-migrations.md
       - Deterministic state machines:
           - guides/deterministic-classes.md
           - guides/class-versions.md

@@ -1,4 +1,4 @@
-"""The examples of docs/classes.md do what the page says, and `desk.py` goes through the edits of docs/versions.md."""
+"""The examples of docs/classes.md do what the page says, and `desk.py` goes through the edits of docs/versions.md and its guide."""
 
 import asyncio
 import signal
@@ -24,6 +24,7 @@ from support.running.source_modules import module_of
 
 CLASSES = Page("docs/classes.md")
 VERSIONS = Page("docs/versions.md")
+MIGRATIONS = Page("docs/guides/datastore-migrations.md")
 DESK = CLASSES.code("save desk.py")
 
 #: What the page's excerpts leave out.
@@ -132,14 +133,14 @@ def call(workspace: Workspace, arguments: str) -> Any:
     return answer(workspace.run(f"raftify_cli call --timeout {TIMEOUT} 127.0.0.1:7001 {arguments}"))
 
 
-def check_console(workspace: Workspace, directive: str, output: str) -> None:
-    command, _, shown = VERSIONS.code(directive).removeprefix("$ ").partition("\n")
+def check_console(workspace: Workspace, console: str, output: str) -> None:
+    command, _, shown = console.removeprefix("$ ").partition("\n")
     done = workspace.run(f"{command} -o {output}")
     assert (done.returncode, done.stdout) == (0, shown), done.stderr
 
 
 @pytest.mark.deep
-def test_the_desk_gains_a_field_with_a_restart_and_renames_one_with_a_migration(tmp_path: Path) -> None:
+def test_the_desk_gains_a_field_and_renames_one_with_restarts(tmp_path: Path) -> None:
     workspace = workspace_in(tmp_path)
 
     def save(name: str, program: str) -> None:
@@ -152,26 +153,48 @@ def test_the_desk_gains_a_field_with_a_restart_and_renames_one_with_a_migration(
 
     with_priority = patched(DESK, VERSIONS.code("an added field"))
     save("desk.py", with_priority)
-    check_console(workspace, "rehearse", "table")
+    check_console(workspace, VERSIONS.code("rehearse"), "table")
     with running(workspace):
         assert call(workspace, "get 1") == {**ticket, "priority": 0}
         assert call(workspace, "open tea") == 2
 
     save("desk.py", with_priority.replace("    title: str\n", "    subject: str\n"))
     refused = workspace.run("python desk.py")
-    assert refused.returncode == 1 and "def upgrade(" in refused.stderr
+    assert refused.returncode == 1 and 'subject: Annotated[str, StoredAs("title")]' in refused.stderr
 
-    migrating = patched(with_priority, VERSIONS.code("a migration"))
-    save("desk_v1.py", with_priority)
-    save("desk.py", migrating)
-    renamed = {"subject": "coffee", "opened": ticket["opened"], "status": "open", "priority": 0}
-    with running(workspace):
-        assert call(workspace, "get 1")["title"] == "coffee"
-        check_console(workspace, "activate", "text")
-        assert call(workspace, "get 1") == renamed
+    for release in (patched(with_priority, VERSIONS.code("a rename")), with_priority):
+        save("desk.py", release)
+        with running(workspace):
+            assert call(workspace, "get 1") == {**ticket, "priority": 0}
+            assert call(workspace, f"get {call(workspace, 'open milk')}")["title"] == "milk"
 
-    cleaned = with_priority.replace("    title: str\n", "    subject: str\n")
-    save("desk.py", cleaned.replace("(Datastore)", "(Datastore, version=2)"))
+
+@pytest.mark.deep
+def test_the_desk_replaces_a_field_with_a_migration(tmp_path: Path) -> None:
+    workspace = workspace_in(tmp_path)
+
+    def save(name: str, program: str) -> None:
+        (tmp_path / name).write_text(workspace.adapt(program))
+
+    save("desk.py", DESK)
     with running(workspace):
-        assert call(workspace, "get 1") == renamed
-        assert call(workspace, "open milk") == 3
+        assert call(workspace, "open coffee") == 1
+        ticket = call(workspace, "get 1")
+
+    edited = DESK.replace('status: str = "open"', "is_open: bool = True")
+    save("desk.py", edited)
+    refused = workspace.run("python desk.py")
+    assert refused.returncode == 1 and "def upgrade(self, old: desk_v1.Desk)" in refused.stderr
+
+    save("desk_v1.py", DESK)
+    save("desk.py", patched(DESK, MIGRATIONS.code("a migration")))
+    migrated = {"title": "coffee", "opened": ticket["opened"], "is_open": False}
+    with running(workspace):
+        call(workspace, "close 1")
+        check_console(workspace, MIGRATIONS.code("activate"), "text")
+        assert call(workspace, "get 1") == migrated
+
+    save("desk.py", edited.replace("(Datastore)", "(Datastore, version=2)"))
+    with running(workspace):
+        assert call(workspace, "get 1") == migrated
+        assert call(workspace, "open milk") == 2
