@@ -83,7 +83,7 @@ def _obstacles(recorded: Schema, own: OwnSchema) -> list[Difference]:
 def _rename_advice(interface: Interface, renames: list[Rename], remaining: list[Difference]) -> str:
     outcome = "A restart is then enough"
     if remaining:
-        outcome = f"Deploy that by itself first, because the rest needs more than a marker ({_listed(remaining)})"
+        outcome = f"Deploy the rename first, because the other changes need more than a marker ({_listed(remaining)})"
     return (
         f"To rename a field, keep its stored name with a marker:\n\n{markers_source(interface, renames)}\n\n{outcome}"
     )
@@ -98,7 +98,7 @@ def _migration_advice(interface: Interface, recorded: Schema, own: OwnSchema) ->
 
 
 def start_problems(recorded: Schema, own: OwnSchema, active: int) -> list[str]:
-    """Says in a line each why a release would not start, and how to get it started. This needs no class."""
+    """Returns one line for each reason why a release would not start, with advice. It needs no class."""
     renames, marked = likely_renames(recorded, own)
     problems = [f"{one.text}; {_short_advice(one, active)}" for one in _obstacles(recorded, marked)]
     if not renames:

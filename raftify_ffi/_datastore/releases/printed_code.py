@@ -39,7 +39,9 @@ def candidates_text(rename: Rename) -> str:
 
 
 def _marked_field(cls: type[Any], rename: Rename) -> str:
-    annotations = ChainMap(*(annotationlib.get_annotations(one, format=annotationlib.Format.STRING) for one in cls.__mro__))
+    annotations = ChainMap(
+        *(annotationlib.get_annotations(one, format=annotationlib.Format.STRING) for one in cls.__mro__)
+    )
     line = f"{rename.name}: Annotated[{_type_and_metadata(annotations.get(rename.name, PLACEHOLDER))}, {marker_text(rename)}]"
     return line if rename.is_certain else f"{line}  # {candidates_text(rename)}, unless this field is new"
 

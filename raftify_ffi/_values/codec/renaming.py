@@ -95,7 +95,7 @@ class _Planner:
     def __init__(self, affected: set[int], *, to_stored: bool) -> None:
         self._affected = affected
         self._to_stored = to_stored
-        #: By the id of the type. Those of the kit's values may be recursive.
+        #: By the id of the type, because a type in the kit may be recursive.
         self._places: dict[int, _Place] = {}
 
     def place(self, info: seen.Type) -> _Place | None:

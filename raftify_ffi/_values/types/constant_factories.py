@@ -71,5 +71,6 @@ def _runs_own_code(cls: Any) -> bool:
         has_hooks = cls.__pydantic_custom_init__ or cls.__pydantic_post_init__
         return bool(validates_defaults or has_hooks or cls.__pydantic_decorators__.model_validators)
 
-    has_own_init = dataclasses.is_dataclass(cls) and cls.__init__.__code__.co_filename != "<string>"
+    constructor = cls.__init__
+    has_own_init = dataclasses.is_dataclass(cls) and constructor.__code__.co_filename != "<string>"
     return has_own_init or not is_only_data(cls)

@@ -37,7 +37,7 @@ def as_stored(info: seen.Type) -> seen.Type:
 
 
 def types_around(info: seen.Type, is_wanted: Callable[[Any], bool]) -> list[Any]:
-    """Returns the wanted types within a type, and all those that contain one."""
+    """Returns the wanted types within a type, and every type that contains one."""
     wanted = {id(one) for one in all_types(info) if is_wanted(one)}
     if not wanted:
         return []

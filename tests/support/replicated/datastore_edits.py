@@ -51,7 +51,10 @@ class Recipe(NamedTuple):
 
 RECIPES = {
     "retype": Recipe(
-        ("cents", "int = 0", "value"), "row.cents", {"price": ("Decimal", "Decimal(value) / 100")}, "int(row.price * 100)"
+        ("cents", "int = 0", "value"),
+        "row.cents",
+        {"price": ("Decimal", "Decimal(value) / 100")},
+        "int(row.price * 100)",
     ),
     "split": Recipe(
         ("span", "str = '0-0'", "f'{value // 10}-{value % 10}'"),
@@ -175,7 +178,9 @@ class Release:
     def _class(self, head: str, suffix: str) -> str:
         item, status = f"Item{suffix}", f"Status{suffix}"
         items, stamp, parts = f"self.{self.attribute('items')}", self.attribute("stamp"), self.attribute("parts")
-        tables = {"items": item, "steps": "int", "accounts": f"Account{suffix}"} | dict.fromkeys(self.names("table"), "int")
+        tables = {"items": item, "steps": "int", "accounts": f"Account{suffix}"} | dict.fromkeys(
+            self.names("table"), "int"
+        )
         fields = "".join(f"    {self._declared(name, f'Table[str, {row}]')}\n" for name, row in tables.items())
         fields += self._declarations("setting")
         # Each new argument is inserted before the older ones.

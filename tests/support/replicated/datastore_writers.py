@@ -82,7 +82,9 @@ class Writer:
         self._steps += 1
         method = getattr(release.module.Desk, step.command)
         try:
-            leader, row = await caller.within(TIMEOUT).call(method, step.key, self._steps, **release.keywords(step.arguments))
+            leader, row = await caller.within(TIMEOUT).call(
+                method, step.key, self._steps, **release.keywords(step.arguments)
+            )
         except Refused as refusal:
             self._check_refusal(refusal, step, oldest)
         except ResultLost:
@@ -145,7 +147,11 @@ class Writer:
 
     def _check_row(self, key: str, row: Any, caller: Release, node: int) -> None:
         common = set(caller.added) & set(self._releases[node].added) - set(self._releases[-1].retired)
-        assert view(row, [*common], caller) == view(self.model.items.get(key), [*common], caller), (key, caller.number, node)
+        assert view(row, [*common], caller) == view(self.model.items.get(key), [*common], caller), (
+            key,
+            caller.number,
+            node,
+        )
 
     def _key(self) -> str:
         return f"{self.name}{self._random.randrange(6)}"

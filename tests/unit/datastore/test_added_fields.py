@@ -26,7 +26,11 @@ class Desk(Datastore{keywords}):
     def run(self, code: str) -> None:
         exec(code)
 """
-DATACLASS, MODEL, STRUCT = "@dataclass\nclass User", "class User(BaseModel, arbitrary_types_allowed=True)", "class User(Struct)"
+DATACLASS, MODEL, STRUCT = (
+    "@dataclass\nclass User",
+    "class User(BaseModel, arbitrary_types_allowed=True)",
+    "class User(Struct)",
+)
 TYPED_DICT = "class User(TypedDict)"
 
 

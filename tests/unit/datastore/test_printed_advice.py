@@ -138,7 +138,7 @@ async def test_a_rename_beside_another_change_goes_first():
     old = desk(user("id: int", "nick: str"), USERS)
     _, message = await refusal(old, desk(user("id: bytes", "name: str"), USERS))
 
-    assert "Deploy that by itself first, because the rest needs more than a marker (Desk.users[…].id was int" in message
+    assert "rename first, because the other changes need more than a marker (Desk.users[…].id was int" in message
     assert "retired" not in message
 
 
