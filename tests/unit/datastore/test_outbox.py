@@ -326,7 +326,7 @@ async def test_the_type_of_the_jobs_follows_the_rules_of_a_table():
     first = release({"mails": Outbox[Mail]})
     with pytest.raises(WrongDirectory, match=r"Shop.mails\[…\] was .* but is now str") as refusal:
         await Pair(first).restart(release({"mails": Outbox[str]}))
-    assert "    mails: Outbox[" in str(refusal.value)  # the printed `before=` class needs it
+    assert "def upgrade(self, old: test_outbox_v1.Shop)" in str(refusal.value)
     with pytest.raises(WrongDirectory, match="adds letters and lacks mails"):
         await Pair(first).restart(release({"letters": Outbox[Mail]}))
     await Pair(first).restart(release({"letters": Outbox[Mail]}, retired=["mails"]))
