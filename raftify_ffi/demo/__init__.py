@@ -3,7 +3,7 @@ isolate and replace its nodes.
 
 The demo is an ordinary application of this package, so you can copy from it:
 
-- `_node.py`: the state machine, and the entry point of a node process.
+- `_node.py`: the datastore, and the entry point of a node process.
 - `_writer.py`: a client that writes continuously.
 - `_process.py`: starts, stops and monitors one node process.
 - `_cluster.py`: tracks all nodes and implements the page's buttons.

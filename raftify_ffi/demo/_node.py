@@ -16,7 +16,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from raftify_ffi import Config, Raft, RaftConfig, Replicated, command
+from raftify_ffi import Config, Datastore, Raft, RaftConfig, command
 
 #: A follower waits at least this many seconds for the leader before it starts an election.
 ELECTION_TIMEOUT_S: Final = 0.2
@@ -24,15 +24,11 @@ ELECTION_TIMEOUT_S: Final = 0.2
 REPORT_INTERVAL_S: Final = 0.1
 
 
-class Board(Replicated):
+class Board(Datastore):
     """The replicated state: a write counter, and a message that the user can set."""
 
-    writes: int
-    text: str
-
-    def __init__(self) -> None:
-        self.writes = 0
-        self.text = "Every node stores this message."
+    writes: int = 0
+    text: str = "Every node stores this message."
 
     @command
     def write(self) -> int:
