@@ -9,18 +9,15 @@ In your own program, use application-specific fields and commands, such as `visi
 
 import sys
 
-from raftify_ffi import Config, Replicated, command, query, run
+from raftify_ffi import Config, Datastore, Table, command, query, run
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
-class Batteries(Replicated):
-    counters: dict[str, int]
-    table: dict[str, str]
-    members: set[str]
-
-    def __init__(self) -> None:
-        self.counters, self.table, self.members = {}, {}, set()
+class Batteries(Datastore):
+    counters: Table[str, int]
+    table: Table[str, str]
+    members: Table[str, None]  # a set is a table with only keys
 
     @command
     def add(self, counter: str, number: int = 1) -> int:
@@ -45,17 +42,12 @@ class Batteries(Replicated):
 
     @command
     def join(self, member: str) -> None:
-        self.members.add(member)
+        self.members[member] = None
 
     @command
     def leave(self, member: str) -> None:
-        self.members.discard(member)
+        self.members.pop(member, None)
 
 
 if __name__ == "__main__":
-    run(
-        Batteries(),
-        nodes=NODES,
-        node_id=int(sys.argv[1]),
-        config=Config(log_dir="logs/batteries"),
-    )
+    run(Batteries(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/batteries"))

@@ -1,59 +1,54 @@
-"""A job queue on three nodes. Start each with `python jobs.py ID`, where ID is 1, 2 or 3.
+"""Background jobs that commit with their rows. Start three nodes with `python jobs.py ID`, where ID is 1, 2 or 3.
 
 Producers and workers connect as clients:
 
     async with RaftServiceClient.connect(*jobs.NODES.values()) as client:
-        await client.call(Jobs.put, "resize cat.jpg")
+        await client.call(Photos.upload, "cat.jpg")
         await jobs.work(client, resize)     # runs forever; `resize` is your job handler
 
-Delivery is at least once, so handlers should be idempotent. If a worker crashes, raises or outlasts its lease, the job
-is retried after the lease expires, for up to five attempts in total.
+A job runs at least once, so handlers should be idempotent. If a handler raises or its worker dies, the job is retried,
+for up to five attempts in total.
 """
 
-import asyncio
 import sys
 from collections.abc import Awaitable, Callable
+from typing import Literal
 
-from raftify_ffi import Config, RaftServiceClient, Replicated, command, run
+from raftify_ffi import Config, Datastore, Outbox, RaftServiceClient, Table, command, kit, query, run
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
+type State = Literal["uploaded", "resized"]
 
-class Jobs(Replicated):
-    #: Maps a lease id to (job, time at which it becomes available to workers, number of attempts).
-    jobs: dict[int, tuple[str, float, int]]
 
-    def __init__(self) -> None:
-        self.jobs = {}
-
-    @command
-    def put(self, job: str) -> None:
-        self.jobs[self.raft.index] = job, 0.0, 0
+class Photos(Datastore):
+    states: Table[str, State]
+    uploads: Outbox[str]  # its jobs go to the queue "uploads"
 
     @command
-    def take(self, seconds: float) -> tuple[int, str] | None:
-        """Returns a lease and its job, or None if there is nothing to do."""
-        for lease, (job, free, taken) in self.jobs.items():
-            if free <= self.raft.now and taken < 5:
-                del self.jobs[lease]  # invalidate the previous lease
-                self.jobs[self.raft.index] = job, self.raft.now + seconds, taken + 1
-                return self.raft.index, job
-        return None
+    def upload(self, name: str) -> None:
+        self.states[name] = "uploaded"
+        self.uploads.put(name)  # the row and the job are committed together
 
     @command
-    def done(self, lease: int) -> bool:
-        """Returns False if another worker has taken the job since."""
-        return self.jobs.pop(lease, None) is not None
+    def mark_resized(self, name: str) -> None:
+        self.states[name] = "resized"
+
+    @query
+    def state(self, name: str) -> State | None:
+        return self.states.get(name)
 
 
-async def work(client: RaftServiceClient, do: Callable[[str], Awaitable[object]], seconds: float = 60.0) -> None:
-    while True:
-        if taken := await client.within(None).call(Jobs.take, seconds):
-            await do(taken[1])
-            await client.within(None).call(Jobs.done, taken[0])
-        else:
-            await asyncio.sleep(1.0)
+async def work(client: RaftServiceClient, resize: Callable[[str], Awaitable[object]], lease: float = 30.0) -> None:
+    """Runs one job after another. If this worker dies, another gets its job after `lease` seconds."""
+
+    async def do(name: str) -> None:
+        await resize(name)
+        await client.within(None).call(Photos.mark_resized, name)
+
+    async with kit.on(client) as shared:
+        await shared.queue("uploads", str).work(do, lease=lease)
 
 
 if __name__ == "__main__":
-    run(Jobs(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/jobs"))
+    run(Photos(), nodes=NODES, node_id=int(sys.argv[1]), config=Config(log_dir="logs/jobs"))

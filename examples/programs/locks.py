@@ -20,18 +20,15 @@ from uuid import uuid4
 
 from msgspec import Meta
 
-from raftify_ffi import Config, RaftError, RaftServiceClient, RaftTimeout, Replicated, command, run
+from raftify_ffi import Config, Datastore, RaftError, RaftServiceClient, RaftTimeout, Table, command, run
 
 NODES = {1: "127.0.0.1:7001", 2: "127.0.0.1:7002", 3: "127.0.0.1:7003"}
 
 
-class Locks(Replicated):
+class Locks(Datastore):
     #: Maps lock name -> owner -> (fencing token, lease expiry time). The first owner holds the lock, and the others
     #: wait in FIFO order.
-    queues: dict[str, dict[str, tuple[int, float]]]
-
-    def __init__(self) -> None:
-        self.queues = {}
+    queues: Table[str, dict[str, tuple[int, float]]]
 
     @command
     def claim(self, name: str, owner: str, ttl: Annotated[float, Meta(gt=0, le=3600)]) -> int | None:

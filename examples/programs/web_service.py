@@ -3,7 +3,7 @@
     curl -X PUT http://127.0.0.1:8001/colour -d blue
     curl http://127.0.0.1:8002/colour
 
-Each process is a node of the cluster, and uses the state machine from `batteries.py`.
+Each process is a node of the cluster, and uses the datastore from `batteries.py`.
 """
 
 import sys

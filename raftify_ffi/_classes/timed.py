@@ -300,20 +300,16 @@ class Timed(Replicated):
 
     Example:
         ```python
-        class Guests(Timed):
-            names: list[str]
-
-            def __init__(self) -> None:
-                super().__init__()
-                self.names = []
+        class Guests(Datastore, Timed):
+            rooms: Table[str, int]
 
             @command
-            def check_in(self, name: str) -> None:
-                self.names.append(name)
+            def check_in(self, name: str, room: int) -> None:
+                self.rooms[name] = room
                 self.alarms.set(name, 60.0)
 
             def on_alarm(self, name: str) -> None:
-                self.names.remove(name)
+                del self.rooms[name]
         ```
     """
 

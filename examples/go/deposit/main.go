@@ -1,4 +1,4 @@
-// Calls a command and a query of the Python class Accounts, from docs/guides/deterministic-classes.md.
+// Calls a command and a query of the Python datastore Accounts, from examples/programs/accounts.py.
 //
 //	deposit HOST:PORT[,HOST:PORT...]
 //

@@ -68,12 +68,14 @@ def orders(node: Node) -> int:
     return len(_call(node, "page", "null", 100))
 
 
+def accounts(node: Node) -> int:
+    return _call(node, "deposit", "ann", 1)
+
+
 def jobs(node: Node) -> int:
-    """The only waiting job is the count."""
-    _, job = _call(node, "take", 3600) or (None, "0")
-    count = int(job) + 1
-    _call(node, "put", count)
-    return count
+    """No worker runs, so every job is still waiting."""
+    _call(node, "upload", "cat.jpg")
+    return len(node.cli("queue", "jobs", "uploads"))
 
 
 def locks(node: Node) -> int:

@@ -179,6 +179,7 @@ RECIPES = {
         ready="Uvicorn running",
         packages=["fastapi", "uvicorn"],
     ),
+    "example-accounts": _program("accounts.py", counters.accounts),
     "example-batteries": _program("batteries.py", counters.batteries),
     "example-jobs": _program("jobs.py", counters.jobs),
     "example-locks": _program("locks.py", counters.locks),

@@ -132,16 +132,25 @@ def test_the_guide_to_locks_does_what_it_says(service: Service) -> None:
         tokens = {one.wait_for_line("the token is").split()[-1] for one in (first, second)}
         assert len(tokens) == 2
     use = """
-ledger = Ledger()
-token = ledger.locks.claim("lock/ledger", "ann", 10.0)
-ledger.write(token, "a row")
-try:
-    ledger.write(token - 1, "another")
-except Refused as error:
-    print(ledger.rows, error)
+import asyncio
+from raftify_ffi import Config, Raft, kit
+
+async def main():
+    config = Config(log_dir="ledger", request_timeout=120)
+    async with Raft.build(1, "127.0.0.1:0", Ledger(), config) as raft, kit.on(raft) as shared:
+        async with shared.lock("ledger") as earlier:
+            await raft.call(Ledger.write, earlier, "a row")
+        async with shared.lock("ledger") as later:
+            await raft.call(Ledger.write, later, "another")
+        try:
+            await raft.call(Ledger.write, earlier, "too late")
+        except Refused as error:
+            print(list(raft.store.rows.values()), error, flush=True)
+
+asyncio.run(main())
 """
     with service.start("ledger.py", ledger.text + use) as program:
-        program.wait_for_line("['a row'] the lock has passed on")
+        program.wait_for_line("['a row', 'another'] the lock has passed on")
     with service.start("more.py", inside(report.text, guide["in a program"])) as more:
         more.wait_for_line("elected in term")
         more.wait_for_line("['10.0.0.5:8000']")

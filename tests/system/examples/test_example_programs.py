@@ -17,14 +17,14 @@ from typing import Any
 
 import pytest
 
-from raftify_ffi import RaftServiceClient
+from raftify_ffi import InvalidArgument, RaftServiceClient, Refused
 from raftify_ffi.kit import SqliteStore
-from raftify_ffi.testing import check
+from raftify_ffi.testing import check, jobs_of
 from support.harness import Launch, ProcessCluster, ProcessNode
 from support.locations import ROOT
 from support.plugins.leader_failures import Failure
 from support.plugins.skips import need
-from support.polling import TIMEOUT, eventually
+from support.polling import TIMEOUT, eventually, until
 from support.running.cli_runner import run_line
 from support.running.doc_examples import blocks
 from support.running.processes import Process, free_ports, run_command
@@ -103,8 +103,41 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
 
 
 def test_every_program_of_the_guide_is_run() -> None:
-    run = {"with locks.py", "with jobs.py", "while sql.py runs", "while web_service.py runs"}
+    run = {"while accounts.py runs", "with locks.py", "with jobs.py", "while sql.py runs", "while web_service.py runs"}
     assert {block.directive for block in GUIDE if block.directive} == run
+
+
+# ---- accounts ----------------------------------------------------------------------------------------------------------------------------
+
+
+def test_no_account_is_overdrawn() -> None:
+    accounts = module("accounts").Accounts()
+    accounts.deposit("ann", 30)
+    with pytest.raises(Refused) as refusal:
+        accounts.withdraw("ann", 31)
+    assert (refusal.value.code, refusal.value.data) == ("overdrawn", {"balance": 30})
+    with pytest.raises(InvalidArgument, match="amount"):
+        accounts.deposit("ann", -31)
+    assert accounts.withdraw("ann", 30) == 0
+
+
+@pytest.mark.deep
+async def test_concurrent_withdrawals_take_the_balance_once_while_the_leader_dies(
+    programs: Programs, failure: Failure
+) -> None:
+    accounts = module("accounts").Accounts
+    cluster = programs.start("accounts.py")
+    assert programs.shell("while accounts.py runs") == ["30", "20", "20"]
+    leader = cluster.leader()
+
+    async with programs.client() as client:
+        calls = [asyncio.ensure_future(client.within(TIMEOUT).call(accounts.withdraw, "ann", 1)) for _ in range(30)]
+        await asyncio.sleep(0)  # start the calls
+        failure.fail_process(leader.process)
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+
+    assert sorted(one for one in outcomes if isinstance(one, int)) == list(range(20))
+    assert [one.code for one in outcomes if isinstance(one, Refused)] == ["overdrawn"] * 10
 
 
 # ---- locks -----------------------------------------------------------------------------------------------------------------------------
@@ -129,7 +162,14 @@ def test_a_lock_passes_on_first_come_first_served_with_higher_tokens() -> None:
     assert locks.claim("a", "cid", 10.0) is None, "the lock that was lost is not taken back"
     for owner in ("dora", "cid"):
         locks.release("a", owner)
-    assert locks.queues == {}
+    assert len(locks.queues) == 0
+
+
+def test_the_stored_waiters_keep_their_order() -> None:
+    locks = module("locks").Locks()
+    assert [locks.claim("a", owner, 10.0) is not None for owner in ("cid", "bob", "ann")] == [True, False, False]
+    locks.release("a", "cid")
+    assert [locks.claim("a", owner, 10.0) is not None for owner in ("ann", "bob")] == [False, True]
 
 
 @pytest.mark.deep
@@ -166,21 +206,12 @@ async def test_the_lock_of_an_owner_that_is_killed_passes_on_and_a_lost_lock_end
 # ---- jobs ------------------------------------------------------------------------------------------------------------------------------
 
 
-def test_a_lease_that_is_over_counts_no_more_and_a_job_is_tried_five_times() -> None:
-    jobs = module("jobs").Jobs()
-    jobs.put("a")
-    jobs.put("b")
-    lease, job = jobs.take(10.0)
-    assert job == "a"
-    assert jobs.take(100.0)[1] == "b"
-    assert jobs.take(10.0) is None
-    for _ in range(4):
-        jobs.raft.now += 11
-        old, (lease, job) = lease, jobs.take(10.0)
-        assert (job, jobs.done(old)) == ("a", False)
-    jobs.raft.now += 11
-    assert jobs.take(10.0) is None
-    assert jobs.done(lease) is True, "nobody else has it, so the last one may still be done with it"
+def test_an_upload_stores_its_row_and_puts_its_job() -> None:
+    kind = module("jobs").Photos
+    photos = kind()
+    photos.upload("cat.jpg")
+    assert (photos.state("cat.jpg"), photos.state("dog.jpg")) == ("uploaded", None)
+    assert [job.value for job in jobs_of(photos, kind.uploads)] == ["cat.jpg"]
 
 
 WORKER = """
@@ -196,7 +227,7 @@ async def do(job):
 
 async def main():
     async with RaftServiceClient.connect(*NODES.values()) as client:
-        await work(client, do, seconds=3.0)
+        await work(client, do, lease=3.0)
 
 asyncio.run(main())
 """
@@ -204,13 +235,13 @@ asyncio.run(main())
 
 @pytest.mark.deep
 async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: Programs, failure: Failure) -> None:
-    jobs = module("jobs").Jobs
+    photos = module("jobs").Photos
     cluster = programs.start("jobs.py")
     (programs.directory / "worker.py").write_text(WORKER)
     names = [f"job-{number}" for number in range(20)]
     async with programs.client() as client:
         for name in names[:10]:
-            await client.within(TIMEOUT).call(jobs.put, name)
+            await client.within(TIMEOUT).call(photos.upload, name)
         one = programs.run("worker.py", "job-3")
         one.wait_for_line("begins job-3")
         one.kill()
@@ -218,10 +249,13 @@ async def test_every_job_is_done_although_a_worker_and_the_leader_die(programs: 
         failed = cluster.leader()
         failure.fail_process(failed.process)
         for name in names[10:]:
-            await client.within(TIMEOUT).call(jobs.put, name)
-    left = set(names) - {f"job-{number}" for number in range(3)}
-    while left:
-        left.discard(other.wait_for_line("has done").split()[-1])
+            await client.within(TIMEOUT).call(photos.upload, name)
+
+        async def are_resized() -> bool:
+            return {await client.within(TIMEOUT).call(photos.state, name) for name in names} == {"resized"}
+
+        await until(are_resized)
+    other.wait_for_output("has done job-3")
     other.kill()  # or it could take the job of the guide's script
     failed.restart()
     programs.script("with jobs.py").wait_for_line("resized cat.jpg")
@@ -258,6 +292,15 @@ async def test_the_database_has_the_same_rows_on_every_node_after_a_failover(
 
 
 # ---- batteries -------------------------------------------------------------------------------------------------------------------------
+
+
+def test_the_set_has_each_member_once() -> None:
+    batteries = module("batteries").Batteries()
+    for name in ("bob", "ann", "cid", "ann"):
+        batteries.join(name)
+    for name in ("bob", "dora"):
+        batteries.leave(name)
+    assert list(batteries.members) == ["ann", "cid"]
 
 
 @pytest.mark.deep
@@ -304,8 +347,8 @@ async def test_what_was_put_on_one_node_is_read_on_the_others_after_its_death(
 
 
 @pytest.mark.deep
-def test_the_state_machines_come_to_the_same_on_every_node() -> None:
-    locks, jobs, batteries = module("locks").Locks, module("jobs").Jobs, module("batteries").Batteries
+def test_the_datastores_survive_snapshots() -> None:
+    locks, photos, batteries = module("locks").Locks, module("jobs").Photos, module("batteries").Batteries
     check(
         locks,
         [
@@ -316,18 +359,7 @@ def test_the_state_machines_come_to_the_same_on_every_node() -> None:
             (locks.release, "a", "bob"),
         ],
     )
-    check(
-        jobs,
-        [
-            (jobs.put, "a"),
-            (jobs.put, "b"),
-            (jobs.take, 10.0),
-            (jobs.take, 0.0),
-            (jobs.take, 10.0),
-            (jobs.done, 3),
-            (jobs.done, 9),
-        ],
-    )
+    check(photos, [(photos.upload, "a"), (photos.upload, "b"), (photos.mark_resized, "a"), (photos.state, "a")])
     check(
         batteries,
         [

@@ -12,7 +12,6 @@ from support.harness import ProcessCluster, Program, script
 from support.infrastructure.example_builds import EXAMPLES, build, go_environment
 from support.locations import PROGRAMS
 from support.plugins.leader_failures import Failure
-from support.replicated.objects_format import GUIDE
 from support.running.doc_examples import blocks
 from support.running.processes import Process, run_command
 
@@ -44,9 +43,8 @@ def test_the_go_test_passes_without_a_data_race(programs: Path, tmp_path: Path, 
         assert (done.returncode, done.stdout + done.stderr) == (0, "PASS\n")
 
 
-def accounts_of_the_guide(directory: Path) -> Program:
-    (source,) = [one.text for one in blocks(GUIDE) if one.directive == "save accounts.py"]
-    (directory / "accounts.py").write_text(source)
+def example_accounts(directory: Path) -> Program:
+    shutil.copy(EXAMPLES / "programs" / "accounts.py", directory)
 
     node = (PROGRAMS / "accounts_node.py").read_text()
     (directory / "node.py").write_text(node.replace("support.state_machines.accounts", "accounts"))
