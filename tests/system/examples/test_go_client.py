@@ -53,7 +53,7 @@ def example_accounts(directory: Path) -> Program:
 
 def test_each_deposit_is_applied_once_through_a_failover(programs: Path, tmp_path: Path, failure: Failure) -> None:
     with (
-        ProcessCluster(tmp_path, accounts_of_the_guide(tmp_path), start=False) as cluster,
+        ProcessCluster(tmp_path, example_accounts(tmp_path), start=False) as cluster,
         Process([str(programs / "deposit"), ",".join(cluster.addrs.values())], tmp_path) as caller,
     ):
         caller.send_line("bob 1000")  # it waits for the cluster's first state
@@ -75,7 +75,7 @@ def test_each_deposit_is_applied_once_through_a_failover(programs: Path, tmp_pat
 def test_balances_beyond_int64_are_exact(programs: Path, tmp_path: Path) -> None:
     amount = 2**63 - 1
     with (
-        ProcessCluster(tmp_path, accounts_of_the_guide(tmp_path), 1) as cluster,
+        ProcessCluster(tmp_path, example_accounts(tmp_path), 1) as cluster,
         Process([str(programs / "deposit"), cluster[1].addr], tmp_path) as caller,
     ):
         for balance in (amount, 2 * amount, 3 * amount):
