@@ -73,6 +73,7 @@ nav:
           - reference/limits/models.md
           - reference/limits/datastores.md
           - reference/limits/datastore-releases.md
+          - reference/limits/table-command.md
           - reference/limits/embedding.md
           - reference/limits/versions.md
           - reference/limits/bytes-and-c.md

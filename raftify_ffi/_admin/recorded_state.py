@@ -40,7 +40,7 @@ def recorded_state(recording: Recording, source: str, *, applies_log: bool) -> I
 
         later = (one for one in recording.changes if one.index > index and one.number > state.version)
         activation = next(later, None)
-        commands = (data for data, _ in entries if state.is_command(data))
+        commands = ((data, applied) for data, applied in entries if state.is_command(data))
         applied = state.apply_log(commands, stack) if applies_log and activation is None else None
         count = sum(1 for _ in commands) if applied is None else applied
         yield RecordedState(state, index, is_initial, count, activation, applied is not None)

@@ -8,16 +8,21 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing
+from functools import cached_property
 from typing import IO, Any, Final, NamedTuple
 
 import msgspec
 from msgspec import msgpack
 
 from .._classes.snapshot.framing import DATASTORE_KEY, ROW, ROW_HEADER_BYTES, head_if_any
-from .._datastore.state.log_entries import ENTRY_PREFIX, decode_entry
-from .._datastore.state.schema import decode_schema
-from .._datastore.state.snapshots import FieldRow, SchemaRow, TableRows, decode_row
+from .._context.moment import Moment
+from .._datastore.kit.routing import is_kit_command
+from .._datastore.state.contents import Contents
+from .._datastore.state.log_entries import ENTRY_PREFIX, Entry, decode_entry
+from .._datastore.state.schema import Schema, decode_schema, encode_schema
+from .._datastore.state.snapshots import AlarmRow, FieldRow, KitChunk, SchemaRow, TableRows, decode_row, load_alarms
 from .._errors import CorruptData, WrongDirectory
+from .._model.store import Applied
 from .._values.json.untyped import decode_untyped
 from .._values.types.additions import Default, fill
 from .log_changes import LogChanges
@@ -65,7 +70,7 @@ def open_state(file: IO[bytes], source: str) -> StoredState:
 
 
 class StoredState(ABC):
-    """The state of any class. It leaves out the kit's parts and the alarms."""
+    """The state of any class. Its `fields` leave out the kit and the alarms."""
 
     def __init__(self, file: IO[bytes], source: str, head: dict[str, Any], offset: int) -> None:
         """The pieces begin at `offset`."""
@@ -77,7 +82,11 @@ class StoredState(ABC):
         self._head = head
         self.class_name: str = head["class"]
         self.version: int = head["version"]
-        self.fields = _own_fields(head["fields"])
+        #: The names of the library's parts in a class that is not a datastore.
+        self.library_parts = _library_parts(head["fields"])
+        #: Whether a datastore's cluster has used the kit, which includes its jobs.
+        self.has_kit = False
+        self.fields = _own_fields(head["fields"], self.library_parts)
         self._row_defaults = msgspec.convert(head.get("row_defaults", {}), dict[str, list[Default]])
         while self._note_piece(data := self._read(offset), offset):
             offset += ROW_HEADER_BYTES + len(data)
@@ -93,7 +102,7 @@ class StoredState(ABC):
         """Whether a node with this state would apply a log entry."""
 
     @abstractmethod
-    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> int | None:
+    def apply_log(self, commands: Iterable[tuple[bytes, Applied]], stack: ExitStack) -> int | None:
         """Includes these entries until `stack` closes, and returns their number. None if that needs the class."""
 
     # ---- opening -----------------------------------------------------------------------------------------------------
@@ -126,6 +135,10 @@ class StoredState(ABC):
 
     @abstractmethod
     def _size_of_value(self, field: StoredField) -> int: ...
+
+    def alarms(self) -> Iterator[tuple[str, float]]:
+        """Yields the pending alarms of a datastore, each with the seconds that remain."""
+        return iter(())
 
     def _decoded_piece(self, offset: int) -> Any:
         """In every kind of state, a piece's last item has the contents."""
@@ -170,7 +183,7 @@ class _ObjectState(StoredState):
     def is_command(self, entry: bytes) -> bool:
         return not entry.startswith(ROW)  # a node rejects a second initial state
 
-    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> None:
+    def apply_log(self, commands: Iterable[tuple[bytes, Applied]], stack: ExitStack) -> None:
         return None
 
     def _note_piece(self, data: bytes, offset: int) -> bool:
@@ -196,19 +209,31 @@ class _DatastoreState(StoredState):
     #: The encoded defaults of the fields that a log may have added.
     _defaults: Mapping[str, bytes] = {}
 
+    def __init__(self, file: IO[bytes], source: str, head: dict[str, Any], offset: int) -> None:
+        self._alarm_pieces: list[int] = []
+        super().__init__(file, source, head, offset)
+
     @property
     def kind(self) -> str:
         return "datastore"
 
     def is_command(self, entry: bytes) -> bool:
-        return entry.startswith(ENTRY_PREFIX)  # a node rejects a call that no leader has run
+        return entry.startswith(ENTRY_PREFIX) or is_kit_command(entry)  # a node rejects a call that no leader has run
 
-    def apply_log(self, commands: Iterable[bytes], stack: ExitStack) -> int:
+    def apply_log(self, commands: Iterable[tuple[bytes, Applied]], stack: ExitStack) -> int:
         changes = stack.enter_context(closing(LogChanges()))
         count = 0
-        for data in commands:
-            changes.apply(decode_entry(data))
+        for data, applied in commands:
             count += 1
+            if not data.startswith(ENTRY_PREFIX):
+                self.has_kit = True
+                continue
+
+            entry = decode_entry(data)
+            changes.apply(entry)
+            self.has_kit |= bool(entry.jobs)
+            if entry.alarms:
+                self._apply_alarm_steps(entry, applied)
 
         self._changes = changes
         if changes.schema is not None:
@@ -223,6 +248,10 @@ class _DatastoreState(StoredState):
             self._pieces[piece.table].append(offset)
         elif isinstance(piece, FieldRow):
             self._pieces[piece.name].append(offset)
+        elif isinstance(piece, AlarmRow):
+            self._alarm_pieces.append(offset)
+        elif isinstance(piece, KitChunk):
+            self.has_kit = True
         return piece is not None
 
     def _use_schema(self, encoded: bytes) -> None:
@@ -252,13 +281,43 @@ class _DatastoreState(StoredState):
         pairs = (row[:2] for row in rows)
         return (Row(*pair) for pair in self._changes.applied_to(pairs, field.name, low, high, reverse))
 
+    # ---- alarms ------------------------------------------------------------------------------------------------------
 
-def _own_fields(texts: dict[str, str]) -> dict[str, StoredField]:
+    @cached_property
+    def _with_alarms(self) -> Contents:
+        """Contents that have only the alarms."""
+        contents = Contents(encode_schema(Schema([])), Moment())
+        for offset in self._alarm_pieces:
+            load_alarms(contents.alarms, decode_row(self._read(offset)))
+        for _ in contents.alarms._finish_loading():
+            pass
+        return contents
+
+    def _apply_alarm_steps(self, entry: Entry, applied: Applied) -> None:
+        moment = self._with_alarms.alarms.raft
+        moment.index, moment._term = applied.index, applied.term
+        self._with_alarms.apply(Entry(entry.command, b"", [], {}, entry.alarms))
+
+    def alarms(self) -> Iterator[tuple[str, float]]:
+        alarms = self._with_alarms.alarms
+        yield from ((name, max(time - alarms.passed, 0.0)) for name, time in alarms.times.items())
+        yield from ((name, max(0.0, seconds)) for name, (_, seconds) in alarms.fresh.items())
+
+
+def _parts(texts: dict[str, str]) -> set[str]:
     """Takes the types in a head, which also lists each part with the name of its class."""
-    parts = {name.rpartition(".")[0] for name in texts}
-    library_parts = tuple(f"{name}." for name in parts & texts.keys() if _is_library_part(name, texts))
-    own = (name for name in texts if name not in parts and not name.startswith(library_parts))
-    return {name: StoredField(name, texts[name]) for name in own}
+    return {name.rpartition(".")[0] for name in texts} & texts.keys()
+
+
+def _library_parts(texts: dict[str, str]) -> list[str]:
+    return sorted(name for name in _parts(texts) if _is_library_part(name, texts))
+
+
+def _own_fields(texts: dict[str, str], library_parts: list[str]) -> dict[str, StoredField]:
+    parts, prefixes = _parts(texts), tuple(f"{name}." for name in library_parts)
+    return {
+        name: StoredField(name, texts[name]) for name in texts if name not in parts and not name.startswith(prefixes)
+    }
 
 
 def _is_library_part(name: str, texts: dict[str, str]) -> bool:

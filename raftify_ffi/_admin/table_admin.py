@@ -1,6 +1,8 @@
 """`TableAdmin`: makes the library's calls for stored rows, through a client."""
 
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate, chain
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -22,19 +24,21 @@ from .._datastore.admin.repairs import (
     MAX_UPSERTED_ROWS,
     DeleteRow,
     MergeFields,
+    Preview,
     Repair,
     RowChange,
+    SetAlarms,
     SetField,
     SetRow,
     UpsertRows,
     not_a_datastore,
 )
-from .._errors import ApplyError, InvalidArgument, Refused
+from .._errors import OLDER_RELEASE, ApplyError, InvalidArgument, Refused
 from .._ffi.timeouts import DEFAULT, Timeout
 from .._formats import ADMIN_PREFIX
 
 #: An upsert has only one row if that alone is larger.
-_MAX_UPSERT_BYTES: Final = 256 << 10
+MAX_UPSERT_BYTES: Final = 256 << 10
 #: The refusals of `ListFields` by a node that knows it.
 _LISTING_CODES: Final = ("raftify.no_state", "raftify.given_up")
 
@@ -105,6 +109,8 @@ class TableAdmin:
         start: Sequence[bytes] = (),
         stop: Sequence[bytes] = (),
         prefix: Sequence[bytes] = (),
+        is_text_prefix: bool = False,
+        after: Sequence[bytes] = (),
         reverse: bool = False,
         limit: int = MAX_PAGE_ROWS,
         cursor: bytes | None = None,
@@ -116,6 +122,8 @@ class TableAdmin:
             start=tuple(start),
             stop=tuple(stop),
             prefix=tuple(prefix),
+            is_text_prefix=is_text_prefix,
+            after=tuple(after),
             reverse=reverse,
             limit=limit,
             cursor=cursor,
@@ -129,33 +137,43 @@ class TableAdmin:
 
     # ---- writing -----------------------------------------------------------------------------------------------------
 
-    async def set(self, table: str, key: bytes, row: bytes) -> RowChange:
-        return msgpack.decode(await self._propose(SetRow(table, key, row)), type=RowChange)
+    async def set(self, table: str, key: bytes, row: bytes, *, dry_run: bool = False) -> RowChange:
+        return msgpack.decode(await self._propose(SetRow(table, key, row, dry_run=dry_run)), type=RowChange)
 
-    async def merge(self, table: str, key: bytes, fields: dict[str, bytes]) -> RowChange:
+    async def merge(self, table: str, key: bytes, fields: dict[str, bytes], *, dry_run: bool = False) -> RowChange:
         """Replaces some fields of an existing row, by their stored names."""
-        return msgpack.decode(await self._propose(MergeFields(table, key, fields)), type=RowChange)
+        return msgpack.decode(await self._propose(MergeFields(table, key, fields, dry_run=dry_run)), type=RowChange)
 
     async def delete(self, table: str, key: bytes) -> RowChange:
         return msgpack.decode(await self._propose(DeleteRow(table, key)), type=RowChange)
 
-    async def set_field(self, name: str, value: bytes) -> RowChange:
+    async def set_field(self, name: str, value: bytes, *, restores: bool = False, dry_run: bool = False) -> RowChange:
         """Replaces a field that is not a table."""
-        return msgpack.decode(await self._propose(SetField(name, value)), type=RowChange)
+        return msgpack.decode(await self._propose(SetField(name, value, restores, dry_run=dry_run)), type=RowChange)
 
-    async def upsert(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> int:
+    async def set_alarms(self, alarms: dict[str, float], *, dry_run: bool = False) -> None:
+        await self._propose(SetAlarms(alarms, dry_run=dry_run))
+
+    async def upsert(
+        self,
+        table: str,
+        rows: Sequence[tuple[bytes, bytes]],
+        *,
+        replaces: bool = True,
+        restores: bool = False,
+        sharing: Iterable[bytes] = (),
+    ) -> int:
         """Stores the first of these keys and rows in one short command, and returns their number, which is at least 1.
 
         It stops before a row that is rejected, unless that is the first. So a `Refused` always concerns the first row.
         """
-        batch: list[tuple[bytes, bytes]] = []
-        size = 0
-        for key, row in rows[:MAX_UPSERTED_ROWS]:
-            size += len(key) + len(row)
-            if batch and size > _MAX_UPSERT_BYTES:
-                break
-            batch.append((key, row))
-        return msgpack.decode(await self._propose(UpsertRows(table, batch)), type=int)
+        call = UpsertRows(table, _first_rows(rows), replaces, restores, frozenset(sharing))
+        return msgpack.decode(await self._propose(call), type=int)
+
+    async def preview(self, table: str, rows: Sequence[tuple[bytes, bytes]], *, restores: bool = False) -> Preview:
+        """The dry run of `upsert`."""
+        call = UpsertRows(table, _first_rows(rows), restores=restores, dry_run=True)
+        return msgpack.decode(await self._propose(call), type=Preview)
 
     async def _propose(self, call: Repair) -> bytes:
         """Asks first what the cluster runs, because a state machine for bytes would apply any command."""
@@ -164,4 +182,20 @@ class TableAdmin:
             listing = await self.listing()
         if listing.kind != "datastore":
             raise not_a_datastore(listing.class_name)
-        return await self._client.propose(ADMIN_PREFIX + msgpack.encode(call), timeout=self._timeout)
+
+        try:
+            return await self._client.propose(ADMIN_PREFIX + msgpack.encode(call), timeout=self._timeout)
+        except Refused as error:
+            if error.code != "raftify.wrong_call":
+                raise
+            text = (
+                "the leader runs an earlier release of raftify_ffi, which cannot fill in and check rows; upgrade it, or "
+                "hand the leadership to an upgraded node with `raftify_cli leader transfer`"
+            )
+            raise Refused(text, code=OLDER_RELEASE).of_the_library() from error
+
+
+def _first_rows(rows: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+    """Returns as many as one command takes."""
+    sizes = accumulate(map(len, chain.from_iterable(rows[:MAX_UPSERTED_ROWS])))
+    return list(rows[: max(bisect_right(list(sizes), MAX_UPSERT_BYTES) // 2, 1)])

@@ -54,13 +54,17 @@ class ScanRows(PagedCall, tag="scan", kw_only=True):
     high: bytes | None = None
 
 
-class ScanIndex(PagedCall, tag="scan_index", kw_only=True):
+class ScanIndex(PagedCall, tag="scan_index", kw_only=True, omit_defaults=True):
     """The bounds are those of `IndexView.scan`. Each has the encoded values of the first fields."""
 
     fields: list[str]
     start: tuple[bytes, ...] = ()
     stop: tuple[bytes, ...] = ()
     prefix: tuple[bytes, ...] = ()
+    #: Whether `prefix` has only the start of the first field's text or bytes.
+    is_text_prefix: bool = False
+    #: The values of all fields in the last row that the caller has seen, and then its key.
+    after: tuple[bytes, ...] = ()
 
 
 Read = ListFields | GetField | GetRow | ScanRows | ScanIndex

@@ -67,12 +67,13 @@ class TableCommand(click.Command):
 def typed[T](name: str, word: str, convert: Callable[[Any], T]) -> T:
     """Converts a word as JSON, and if that does not fit the type, as a string. `name` stands for it in errors."""
     try:
-        return _converted(word, convert)
+        return converted(word, convert)
     except InvalidValue as error:
         raise InvalidUsage(error.describe(name)) from None
 
 
-def _converted[T](word: str, convert: Callable[[Any], T]) -> T:
+def converted[T](word: str, convert: Callable[[Any], T]) -> T:
+    """Like `typed`, but raises `InvalidValue`."""
     try:
         return convert(parse_json(word))
     except InvalidValue as error:

@@ -44,10 +44,13 @@ def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'s' * (count != 1)}"
 
 
-def progress_bar(action: str, done: int, total: int) -> str:
-    share = min(done / total, 1) if total else 1
-    bar = "#" * int(share * _BAR_WIDTH)
-    return f"{action} [{bar:-<{_BAR_WIDTH}}] {share:.0%}, {done:,} of {counted(total, 'row')}"
+def progress_bar(share: float) -> str:
+    percent = min(int(100 * share), 100)
+    return f"[{'#' * (percent * _BAR_WIDTH // 100):-<{_BAR_WIDTH}}] {percent}%"
+
+
+def rows_progress(action: str, done: int, total: int) -> str:
+    return f"{action} {progress_bar(done / total if total else 1)}, {done:,} of {counted(total, 'row')}"
 
 
 def print_listing(title: str, tables: Sequence[Mapping[str, Any]], others: Sequence[Mapping[str, Any]]) -> None:
@@ -91,7 +94,7 @@ def print_rows(table: StoredField, rows: Iterable[Mapping[str, Any]]) -> None:
         _render.line("no rows")
         return
 
-    names = _field_names(table, first)
+    names = field_names(table, first)
     has_other_values = not names or len(table.records) < len(table.value_type)
     headings = [*["at"] * bool(table.part_keys), "key", *names, *["value"] * has_other_values]
 
@@ -116,7 +119,7 @@ def print_rows(table: StoredField, rows: Iterable[Mapping[str, Any]]) -> None:
         _render.paragraph(advice, err=True)
 
 
-def _field_names(table: StoredField, rows: Sequence[Mapping[str, Any]]) -> list[str]:
+def field_names(table: StoredField, rows: Sequence[Mapping[str, Any]]) -> list[str]:
     """A schema sorts the fields, but the rows have them in the order of their declaration."""
     declared = [one.tag[0] for one in table.records if one.tag is not None]
     declared += [field.name for one in table.records for field in one.fields]

@@ -3,7 +3,7 @@
 import asyncio
 import difflib
 import os
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -101,6 +101,10 @@ class _Loop:
             if not task.done():
                 self._loop.run_until_complete(cancel_all([task]))
 
+    def start[T](self, call: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """The task proceeds during each `run`."""
+        return self._loop.create_task(call)
+
     def close(self) -> None:
         self.run(self._loop.shutdown_asyncgens())
         self._loop.close()
@@ -110,7 +114,7 @@ class ClusterSource(Source):
     """A running cluster."""
 
     def __init__(self, admin: TableAdmin, listing: Listing, loop: _Loop) -> None:
-        self.admin, self.run = admin, loop.run
+        self.admin, self.run, self.start = admin, loop.run, loop.start
         self.class_name, self.version, self.kind = listing.class_name, listing.version, listing.kind
         #: The entries of the class's `retired=`.
         self.retired = frozenset(listing.retired)

@@ -2,24 +2,23 @@
 
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import batched, islice
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 
 from .._admin.stored_field import Row, StoredField
-from .._classes.admin_calls import IndexInfo
 from .._datastore.admin.repairs import RowChange
-from .._tables.byte_table import end_of_prefix
-from .._values.json.json_form import JsonForm, json_form
-from .._values.json.json_text import InvalidValue, at, json_line
+from .._values.json.json_form import json_form
+from .._values.json.json_text import json_line
 from . import _arguments, _options, _paging, _progress, _render, _table_arguments, _table_output, _table_sources
 from ._exit import CliError, InvalidUsage
 from ._table_arguments import TableCommand, as_word, typed
 from ._table_export import export
-from ._table_import import import_lines
+from ._table_import import import_file
 from ._table_output import MISSING, row_name
+from ._table_scan import Bounds, Filter, IndexLookup, key_range, named_index
 from ._table_sources import ClusterSource, Source
 
 #: The number of rows that are held in memory while JSON is printed.
@@ -29,6 +28,7 @@ _snapshot_only = click.option(
     "--snapshot-only", is_flag=True, help="For a node's directory: read its snapshot, and ignore the log after it."
 )
 _reads = _options.combined(_snapshot_only, _progress.option, _options.online)
+_dry_run = click.option("--dry-run", is_flag=True, help="Let the leader check everything, but write nothing.")
 _index = click.option(
     "--index", metavar="FIELD,...", help="Look the rows up by the index on these fields. Only on a cluster."
 )
@@ -160,25 +160,27 @@ def _one_row(state: Source, table: StoredField, key: str, index: str | None, par
         rows = state.rows(table, encoded, encoded + b"\0", reverse=False, limit=1)
         wanted = f"the key {json_line(table.key.to_json(encoded))}"
     else:
-        lookup = _IndexLookup(state, table, index)
-        rows = lookup.rows(prefix=lookup.values("KEY", key, is_whole=True), limit=2)
+        rows = IndexLookup(state, table, named_index(state, table, index), Filter(table, ())).rows_with(key)
         wanted = f"{index} = {key}"
 
     found = list(islice(_in_part(rows, table, part), 2))
     if not found:
         raise CliError(f"{table.name} has no row with {wanted}; list its rows with `table scan`")
     if len(found) > 1:
-        raise CliError(f"{table.name} has several rows with {wanted}; list them with `table scan --index --prefix`")
+        raise CliError(f"{table.name} has several rows with {wanted}; list them with `table scan --where`")
     return found[0]
 
 
 @table_group.command("scan", short_help="Show rows in the order of their keys, or of an index.")
 @_table_arguments.source
 @click.argument("table")
+@click.option(
+    "--where", "conditions", multiple=True, metavar="FIELD=VALUE", help="Only rows with this value. Can be repeated."
+)
 @click.option("--start", metavar="KEY", help="Begin at this key.")
 @click.option("--stop", metavar="KEY", help="End before this key.")
 @click.option("--prefix", metavar="KEY", help="Only keys that begin with this text, or with these items of a tuple.")
-@click.option("--after", metavar="KEY", help="Continue after this key, the last one of the previous page.")
+@click.option("--after", metavar="KEY", help="Continue after this row, as the previous page has advised.")
 @click.option("--reverse", is_flag=True, help="Begin with the highest key.")
 @_index
 @_part
@@ -187,6 +189,7 @@ def _one_row(state: Source, table: StoredField, key: str, index: str | None, par
 def _scan(
     source: str,
     table: str,
+    conditions: Sequence[str],
     index: str | None,
     part: Sequence[str],
     reverse: bool,
@@ -194,11 +197,14 @@ def _scan(
     snapshot_only: bool,
     timeout: float,
     output: str | None,
-    **bounds: str | None,
+    **words: str | None,
 ) -> None:
     """Show the rows of TABLE in the order of their keys.
 
-    With --index, they are in the order of that index, and --start, --stop and --prefix take whole values of its fields.
+    With --index, they are in the order of that index, and --start, --stop and --prefix take the values of its fields. A
+    text is a prefix of the first field, and an array has whole values.
+
+    --where uses an index that begins with its fields, unless you give a range of keys. The rows are then in its order.
 
     A cluster answers in pages, and may change between them. For one consistent state, use `table export`.
 
@@ -206,25 +212,44 @@ def _scan(
     Examples:
       raftify_cli table scan users --start a --stop n
       raftify_cli table scan orders --prefix ann --reverse --limit 10
-      raftify_cli table scan orders --index status --prefix open
+      raftify_cli table scan orders --where status=open --where address.city=Oslo
+      raftify_cli table scan users --index email --prefix ann
       raftify_cli table scan ./logs/node-1 users --limit 0 | jq '.[].value.email'
     """
-    needed = limit + 1 if limit else sys.maxsize
+    bounds = Bounds(**words)
     with _table_sources.opened(source, timeout, snapshot_only, table) as state:
         field = state.table(table)
-        if index is None:
-            rows = state.rows(field, *_key_range(field, reverse=reverse, **bounds), reverse=reverse, limit=needed)
-        else:
-            rows = _IndexLookup(state, field, index).scan(reverse=reverse, limit=needed, **bounds)
+        where = Filter(field, conditions)
+        lookup = _lookup_for(state, field, index, where, bounds)
 
-        rows = _in_part(rows, field, part)
+        needed = limit + 1 if limit and not conditions else sys.maxsize
+        if lookup is None:
+            rows = state.rows(field, *key_range(field, bounds, reverse=reverse), reverse=reverse, limit=needed)
+        else:
+            rows = lookup.scan(bounds, reverse=reverse, limit=needed)
+
+        rows = filter(where.matches, _in_part(rows, field, part))
         last = _print_rows(field, islice(rows, limit or None), output)
         if next(rows, None) is None:
             return
 
-    can_continue = index is None and len(part) == len(field.part_keys)
-    advice = f"continue with --after {as_word(last['key'])}" if can_continue else "raise --limit, or narrow the range"
+    position = as_word(last["key"] if lookup is None else lookup.position_of(last))
+    advice = f"continue with --after {position}" if len(part) == len(field.part_keys) else "raise --limit, or add --at"
     _render.line(f"there are more; {advice}", err=True)
+
+
+def _lookup_for(
+    state: Source, table: StoredField, index: str | None, where: Filter, bounds: Bounds
+) -> IndexLookup | None:
+    """Returns None for a scan by key."""
+    if index is not None:
+        return IndexLookup(state, table, named_index(state, table, index), where)
+
+    has_key_range = any(word is not None for word in (bounds.start, bounds.stop, bounds.prefix))
+    if has_key_range or not isinstance(state, ClusterSource):
+        return None
+    best = where.best_index(state.summary(table).indexes)
+    return None if best is None else IndexLookup(state, table, best, where)
 
 
 def _print_rows(table: StoredField, rows: Iterable[Row], output: str | None) -> dict[str, Any]:
@@ -244,72 +269,11 @@ def _print_rows(table: StoredField, rows: Iterable[Row], output: str | None) -> 
     return last
 
 
-def _key_range(
-    table: StoredField, *, reverse: bool, start: str | None, stop: str | None, prefix: str | None, after: str | None
-) -> tuple[bytes, bytes | None]:
-    """Returns the lowest encoded key to include, and the lowest to exclude."""
-    lows: list[bytes] = [b""]
-    highs: list[bytes | None] = []
-    if start is not None:
-        lows.append(typed("--start", start, table.key.bound_from_json))
-    if stop is not None:
-        highs.append(typed("--stop", stop, table.key.bound_from_json))
-    if prefix is not None:
-        lows.append(typed("--prefix", prefix, table.key.prefix_from_json))
-        highs.append(end_of_prefix(lows[-1]))
-
-    if after is not None and reverse:
-        highs.append(typed("--after", after, table.key.from_json))
-    elif after is not None:
-        lows.append(typed("--after", after, table.key.from_json) + b"\0")
-    return max(lows), min((high for high in highs if high is not None), default=None)
-
-
 def _in_part(rows: Iterator[Row], table: StoredField, part: Sequence[str]) -> Iterator[Row]:
     if len(part) > len(table.part_keys):
         raise InvalidUsage(f"--at: {table.name} is within {len(table.part_keys)} dicts of parts; omit that option")
     keys = tuple(form.to_json(typed("--at", word, form.from_json)) for form, word in zip(table.part_keys, part))
     return (row for row in rows if row.at[: len(keys)] == keys)
-
-
-class _IndexLookup:
-    def __init__(self, state: Source, table: StoredField, names: str) -> None:
-        if not isinstance(state, ClusterSource):
-            raise InvalidUsage(
-                "--index needs a running datastore, on a node that is not outvoted, because indexes are not stored; "
-                "filter the output of `table export`"
-            )
-        self._cluster, self._table = state, table
-        self._index = self._find(state.summary(table).indexes, [name.strip() for name in names.split(",")])
-
-    def _find(self, indexes: Sequence[IndexInfo], names: list[str]) -> IndexInfo:
-        for index in indexes:
-            if index.fields == names:
-                return index
-        known = " or ".join(f"--index {','.join(index.fields)}" for index in indexes) or "the keys instead"
-        raise InvalidUsage(f"{self._table.name} has no index on {', '.join(names)}; use {known}")
-
-    def values(self, name: str, word: str, *, is_whole: bool = False) -> list[bytes]:
-        """Encodes the values of the first fields. One alone needs no array."""
-        forms = list(map(json_form, self._index.types))
-        return typed(name, word, partial(self._encoded, forms, len(forms) if is_whole else 1))
-
-    def _encoded(self, forms: list[JsonForm], at_least: int, value: Any) -> list[bytes]:
-        is_single = not isinstance(value, list) or (len(forms) == 1 and forms[0].reads(value))
-        values = [value] if is_single else value
-        if not at_least <= len(values) <= len(forms):
-            raise InvalidValue(f"expected an array with the values of {', '.join(self._index.fields)}")
-        return [at(name, form.from_json, one) for name, form, one in zip(self._index.fields, forms, values)]
-
-    def scan(self, *, reverse: bool, limit: int, after: str | None, **bounds: str | None) -> Iterator[Row]:
-        if after is not None:
-            raise InvalidUsage("--after takes a key, so it does not work with --index; use --start or --stop")
-        values = {name: self.values(f"--{name}", word) for name, word in bounds.items() if word is not None}
-        return self.rows(limit=limit, reverse=reverse, **values)
-
-    def rows(self, *, limit: int, **options: Any) -> Iterator[Row]:
-        scan = partial(self._cluster.admin.scan_index, self._table.name, self._index.fields, **options)
-        return self._cluster.paged(scan, limit)
 
 
 # ---- set and delete --------------------------------------------------------------------------------------------------
@@ -327,17 +291,25 @@ class _IndexLookup:
     metavar="NAME=VALUE",
     help="Instead of VALUE: change this field of an existing row, and keep the others. Can be repeated.",
 )
+@_dry_run
 @_options.online
 def _set(
-    source: str, table: str, key: str, value: str | None, assignments: Sequence[str], timeout: float, output: str | None
+    source: str,
+    table: str,
+    key: str,
+    value: str | None,
+    assignments: Sequence[str],
+    dry_run: bool,
+    timeout: float,
+    output: str | None,
 ) -> None:
     """Write VALUE to the row of TABLE that has KEY, and show the row before and after.
 
     With --field, one command reads and changes the row, so no concurrent change to its other fields is lost. For a field
     of the class that is not a table, pass only its name and the value.
 
-    Types, `Unique`, the quota and watches apply. Your validators and constraints do not, and neither does anything else
-    that your commands would check or update. A row is rejected if the leader's `__post_init__` raises for it.
+    The leader fills in the defaults of its class. Types, constraints, `Unique`, the quota and watches apply, and
+    `__post_init__` can reject the row. Your validators do not run, nor anything else that your commands would do.
 
     \b
     Examples:
@@ -350,31 +322,41 @@ def _set(
         if not field.is_table:
             if value is not None or assignments:
                 raise InvalidUsage(f"{table} is not a table, so it has no keys; pass only its new value")
-            encoded, change = None, cluster.run(admin.set_field(table, typed("VALUE", key, field.value.from_json)))
+            data = typed("VALUE", key, field.value.from_json)
+            encoded, change = None, cluster.run(admin.set_field(table, data, dry_run=dry_run))
         else:
             encoded = typed("KEY", key, field.key.from_json)
-            change = _write_row(cluster, field, encoded, value, assignments)
-    _print_change(field, encoded, change, output)
+            change = _write_row(cluster, field, encoded, value, assignments, dry_run=dry_run)
+    _print_change(field, encoded, change, output, dry_run=dry_run)
 
 
 def _write_row(
-    cluster: ClusterSource, table: StoredField, key: bytes, value: str | None, assignments: Sequence[str]
+    cluster: ClusterSource,
+    table: StoredField,
+    key: bytes,
+    value: str | None,
+    assignments: Sequence[str],
+    *,
+    dry_run: bool,
 ) -> RowChange:
     if (value is None) == (not assignments):
         raise InvalidUsage("pass either a whole row as VALUE, or --field NAME=VALUE for each field to change")
     if value is not None:
-        return cluster.run(cluster.admin.set(table.name, key, typed("VALUE", value, table.value.from_json)))
+        row = typed("VALUE", value, table.value.from_json)
+        return cluster.run(cluster.admin.set(table.name, key, row, dry_run=dry_run))
 
     encoders = _field_encoders(cluster, table, key)
     fields = {}
     for assignment in assignments:
         name, separator, word = assignment.partition("=")
         if not separator or name not in encoders:
-            raise InvalidUsage(f"--field {assignment}: expected NAME=VALUE, where NAME is one of {', '.join(encoders)}")
+            raise InvalidUsage(
+                f"--field {name if separator else '…'}: expected NAME=VALUE, where NAME is one of {', '.join(encoders)}"
+            )
         if name in fields:
             raise InvalidUsage(f"--field {name} is given twice; remove one")
         fields[name] = typed(f"--field {name}", word, encoders[name])
-    return cluster.run(cluster.admin.merge(table.name, key, fields))
+    return cluster.run(cluster.admin.merge(table.name, key, fields, dry_run=dry_run))
 
 
 def _field_encoders(cluster: ClusterSource, table: StoredField, key: bytes) -> dict[str, Callable[[Any], bytes]]:
@@ -415,7 +397,9 @@ def _delete(source: str, table: str, key: str, timeout: float, output: str | Non
     _print_change(field, encoded, change, output)
 
 
-def _print_change(field: StoredField, key: bytes | None, change: RowChange, output: str | None) -> None:
+def _print_change(
+    field: StoredField, key: bytes | None, change: RowChange, output: str | None, *, dry_run: bool = False
+) -> None:
     with _render.result_of_applied_command():
         shown = {} if key is None else {"key": field.key.to_json(key)}
         sides = {"before": change.before, "after": change.after}
@@ -426,21 +410,21 @@ def _print_change(field: StoredField, key: bytes | None, change: RowChange, outp
 
         name = field.name if key is None else row_name(field.name, shown["key"])
         before, after = shown.get("before", MISSING), shown.get("after", MISSING)
-        _table_output.print_change(f"{name} {_outcome(change)}", before, after)
+        _table_output.print_change(f"{name} {_outcome(change, 'would be' if dry_run else 'was')}", before, after)
 
 
-def _outcome(change: RowChange) -> str:
+def _outcome(change: RowChange, verb: str) -> str:
     if change.before is None:
-        return "was inserted"
+        return f"{verb} inserted"
     if change.after is None:
-        return "was deleted"
-    return "is unchanged" if change.before == change.after else "was updated"
+        return f"{verb} deleted"
+    return "is unchanged" if change.before == change.after else f"{verb} updated"
 
 
 # ---- export and import -----------------------------------------------------------------------------------------------
 
 
-@table_group.command("export", short_help="Write one consistent state as JSON Lines.")
+@table_group.command("export", short_help="Write one consistent state as JSON Lines, or a table as CSV.")
 @_table_arguments.source
 @click.argument("tables", metavar="[TABLE]...", nargs=-1)
 @click.option(
@@ -453,52 +437,86 @@ def _outcome(change: RowChange) -> str:
 @_snapshot_only
 @_progress.option
 @_options.timeout_with_help("Timeout for connecting to a cluster.")
-@_options.json_option
-def _export(source: str, tables: Sequence[str], file: str, snapshot_only: bool, timeout: float) -> None:
-    """Write the rows of each TABLE as JSON Lines, from one consistent state. Without a TABLE, write all tables and the
-    other fields of the class, but not the kit's parts and the alarms.
+@click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["json", "csv"]),
+    default="json",
+    help="Output format. Default: JSON Lines, or CSV if FILE ends with .csv.",
+)
+def _export(source: str, tables: Sequence[str], file: str, snapshot_only: bool, timeout: float, output: str) -> None:
+    """Write the rows of each TABLE as JSON Lines, from one consistent state. Without a TABLE, write all tables, the other
+    fields of the class, and a datastore's alarms. The kit and its jobs are left out, and a note says so.
 
-    A row is a line with "table", "key" and "value". Another field is a line with "field" and "value".
+    A row is a line with "table", "key" and "value". Another field has "field" and "value", and an alarm has "alarm" and
+    the remaining "seconds".
+
+    CSV has one table, with a column for the key and for each field. Text that a spreadsheet could take for a formula gets
+    an apostrophe, which `table import` removes.
 
     For a cluster, this takes a temporary backup, so writes continue. TMPDIR needs room for two copies of the state.
 
     \b
     Examples:
       raftify_cli table export --file data.jsonl
+      raftify_cli table export users --file users.csv
       raftify_cli table export ./backup.raft users | jq -r .value.email
     """
-    export(source, tables, file, timeout, snapshot_only)
+    is_default = click.get_current_context().get_parameter_source("output") is ParameterSource.DEFAULT
+    as_csv = file.lower().endswith(".csv") if is_default else output == "csv"
+    export(source, tables, file, timeout, snapshot_only=snapshot_only, as_csv=as_csv)
 
 
-@table_group.command("import", short_help="Write the lines of an export to a datastore.")
+@table_group.command("import", short_help="Load CSV, JSON or an export into a datastore.")
 @_options.any_node
 @click.argument("file", type=click.Path(), callback=_arguments.path_or_stream)
+@click.option("--table", metavar="TABLE", help="Load the rows of FILE into this table. Omit it for an export.")
+@click.option(
+    "--key", metavar="COLUMN,...", help="The column with the key, or one for each item of a tuple. Default: key."
+)
+@click.option(
+    "--rename", "renames", multiple=True, metavar="COLUMN=FIELD", help="Store a column in this field. Can be repeated."
+)
+@click.option(
+    "--ignore",
+    "ignored",
+    multiple=True,
+    metavar="NAME",
+    help="Discard this column. For an export: this table or field, or `alarms`. Can be repeated.",
+)
+@click.option("--decimal", type=click.Choice([".", ","]), help="The decimal mark, for numbers such as 1,234.")
+@click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="The order in dates such as 01/02/2027.")
+@click.option("--encoding", default="utf-8-sig", metavar="NAME", help="Such as cp1252 or utf-16. Default: UTF-8.")
 @click.option("--overwrite", is_flag=True, help="Import into tables that have rows. Rows with other keys stay.")
 @click.option(
     "--resume",
     type=click.IntRange(min=0),
     metavar="LINE",
-    help="Continue a failed import after this line, the last one that was committed.",
+    help="Continue a failed import after this line, or this item of a JSON array.",
 )
+@_dry_run
 @_progress.option
 @_options.changes
 def _import(addr: str, file: str, **options: Any) -> None:
-    """Write the rows and fields in FILE, as `table export` has written them, to a datastore. If FILE is -, read stdin.
+    """Load FILE into a datastore. If FILE is -, read stdin.
 
-    Every line is checked against the types before any is written. The rows are then written in batches, between the
-    application's own commands, so an import is not a transaction. If it fails, it names the last committed line. A table
-    that is not empty needs --overwrite or --resume.
+    With --table, FILE is CSV with a header, a JSON array of objects, or JSON Lines. Each column belongs to the field of
+    that name, in any letter case, and the field's type says how to read it. The leader fills in the other fields.
 
-    What the class lists in `retired=` is left out and reported, unless the cluster still stores it.
+    Without --table, FILE is the output of `table export`. Empty tables get its rows as they were, even those that break a
+    constraint or `Unique`. The other fields of the class are set only if no table has rows.
 
-    Types, `Unique`, the quota and watches apply. Your validators and constraints do not.
+    Types, constraints, repeated keys, `Unique` and the quota are checked for the whole file before anything is written.
+    Your validators do not run. The rows are then written in batches, between the application's own commands, so an import
+    is not a transaction. If it fails, it says how to continue.
 
     \b
     Examples:
+      raftify_cli table import users.csv --table users --key email
       raftify_cli table import data.jsonl
       raftify_cli table export ./backup.raft users | raftify_cli table import - --overwrite
     """
-    import_lines(addr, file, **options)
+    import_file(addr, file, **options)
 
 
 COMMANDS = (table_group,)

@@ -90,13 +90,24 @@ class _Index(NamedTuple):
 
     def scan(self, where: str, call: ScanIndex, low: bytes, high: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         start, stop, prefix = (self._scalars(where, bound) for bound in (call.start, call.stop, call.prefix))
-        bounds = Bounds(start, stop, b"".join(prefix))
+        bounds = Bounds(start, stop, self._text_prefix(where, call) if call.is_text_prefix else b"".join(prefix))
         if bounds.key_with_other_time(self.entries) is not None:
             raise wrong_call(
                 f"a bound cannot be compared with some rows of {where}, because only one of their times has a time "
                 "zone; write the bound as those rows have it"
             )
-        return scan_ranges(self.entries, bounds.comparable(intersection(bounds.span(), (low, high))), call.reverse)
+
+        within = intersection(bounds.span(), (low, high))
+        if call.after:
+            last = b"".join([*self._scalars(where, call.after[:-1]), call.after[-1]])
+            within = intersection(within, (b"", last) if call.reverse else (last + b"\0", None))
+        return scan_ranges(self.entries, bounds.comparable(within), call.reverse)
+
+    def _text_prefix(self, where: str, call: ScanIndex) -> bytes:
+        encode_prefix = self.entries.definition.reader.codecs[0].encode_prefix
+        if encode_prefix is None or len(call.prefix) != 1:
+            raise wrong_call(f"a text prefix needs an index of {where} whose first field is a str or bytes")
+        return encode_prefix(msgpack.decode(call.prefix[0]))
 
     def _scalars(self, where: str, values: tuple[bytes, ...]) -> list[bytes]:
         fields, reader = self.entries.definition.fields, self.entries.definition.reader

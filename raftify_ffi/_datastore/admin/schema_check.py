@@ -1,27 +1,35 @@
-"""Checks encoded keys and rows against a schema, without the application's classes.
+"""Checks encoded keys and rows against a schema, and fills in the defaults that the leader's classes have today.
 
 MessagePack has several spellings of most values, but indexes and the conversions between releases compare bytes. So a
-check returns the value as a command would have encoded it, apart from the order of fields and of a set's items.
+check returns the value as a command would have encoded it, apart from the order of a set's items.
 """
 
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime, time
-from itertools import cycle
+from functools import cached_property
+from itertools import cycle, zip_longest
 from typing import Any, Final
 
 import msgspec
-from msgspec import Raw, msgpack
+from msgspec import NODEFAULT, Raw, msgpack
+from msgspec import inspect as seen
 
 from ..._tables.keys import key_codec_for_text
 from ..._util.canonical import encode, ordered
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._util.wrapped_values import URL_NAMES, normalized_url
 from ..._values.codec.zones import EXACT_TIMES, decode_with_zones
+from ..._values.json.untyped import OMITTED
 from ..._values.types.additions import map_as_array
+from ..._values.types.annotations import analyze_type
+from ..._values.types.any_as_json import with_any_as_json
 from ..._values.types.json_type import Json
 from ..._values.types.stored_types import NONE, RECORD, VALUES, Field, Member, type_text
+from ..._values.types.type_info import annotation_of
 from ..._values.types.type_text import SCALARS, WRAPPED_TYPES
+from ..rows.encoders import DatastoreRowEncoder
+from ..rows.row_conversion import part_infos, record_info
 
 #: What decoding raises for arbitrary bytes. The name of a time zone is looked up as a file.
 _DECODING_ERRORS: Final = (
@@ -88,9 +96,12 @@ class KeyCheck:
 
 
 class ValueCheck:
-    """The type at one place in a row. Its methods raise `InvalidValue`."""
+    """The type at one place in a row. Its methods raise `InvalidValue`.
 
-    def __init__(self, where: str, members: list[Member]) -> None:
+    `info` is that type in the leader's release. Without it, a missing field keeps its recorded default.
+    """
+
+    def __init__(self, where: str, members: list[Member], info: seen.Type | None = None) -> None:
         self._where = where
         self._members = members
         #: What may accept a value, by its category. An exact match comes first.
@@ -98,7 +109,7 @@ class ValueCheck:
         self._records: list[_RecordCheck] = []
 
         for member in members:
-            self._add_member(member)
+            self._add_member(member, info)
         kinds = {member.kind for member in members}
         if "int" in kinds:
             self._add(["str"], _large_int)
@@ -109,10 +120,10 @@ class ValueCheck:
         for category in categories:
             self._converters.setdefault(category, []).append(convert)
 
-    def _add_member(self, member: Member) -> None:
+    def _add_member(self, member: Member, info: seen.Type | None) -> None:
         kind = member.kind
         if kind == RECORD:
-            self._records.append(record := _RecordCheck(self._where, member))
+            self._records.append(record := _RecordCheck(self._where, member, record_info(info, member)))
             self._add([record.category], record.convert)
         elif kind == VALUES:
             self._add(_JSON_CATEGORIES, _choice_converter(member.values))
@@ -127,8 +138,8 @@ class ValueCheck:
             if SCALARS[kind] in (datetime, time):
                 self._add(["extension"], _extension_converter(SCALARS[kind]))
         else:
-            container = _ContainerCheck(self._where, member)
-            self._add(["map" if kind == "dict" else "array"], container.convert)
+            category = "map" if kind == "dict" else "array"
+            self._add([category], _ContainerCheck(self._where, member, part_infos(info, category)).convert)
 
     def checked(self, data: bytes) -> bytes:
         """Returns the value as it is to be stored."""
@@ -162,9 +173,9 @@ class ValueCheck:
 
 
 class _ContainerCheck:
-    def __init__(self, where: str, member: Member) -> None:
+    def __init__(self, where: str, member: Member, infos: list[seen.Type]) -> None:
         self._kind = member.kind
-        self._parts = [ValueCheck(f"{where}[…]", item) for item in member.items]
+        self._parts = [ValueCheck(f"{where}[…]", *types) for types in zip_longest(member.items, infos)]
 
     def convert(self, data: bytes) -> bytes:
         items = map_as_array(data)[1] if self._kind == "dict" else _read_array(data)
@@ -177,13 +188,43 @@ class _ContainerCheck:
         return encode(list(map(Raw, parts)))
 
 
+class _Default:
+    """The default of a field in the leader's class."""
+
+    def __init__(self, where: str, field: seen.Field) -> None:
+        self._where, self._field = where, field
+
+    def encoded(self) -> bytes:
+        try:
+            factory = self._field.default_factory
+            return self._constant if factory is NODEFAULT else self._encode(factory())
+        except (TypeError, ValueError, msgspec.MsgspecError) as error:
+            raise InvalidValue(f"{self._where} is missing, and its default cannot be stored: {error}") from None
+
+    @cached_property
+    def _constant(self) -> bytes:
+        return self._encode(self._field.default)
+
+    @cached_property
+    def _encode(self) -> Callable[[Any], bytes]:
+        return DatastoreRowEncoder(analyze_type(with_any_as_json(annotation_of(self._field.type)))).encode
+
+
 class _RecordCheck:
-    def __init__(self, where: str, member: Member) -> None:
+    def __init__(self, where: str, member: Member, info: Any) -> None:
         self._where = where
         self._member = member
         self.category = "array" if member.is_array else "map"
-        self._fields = {field.name: ValueCheck(f"{where}.{field.name}", field.type) for field in member.fields}
-        self._required = [field.name for field in member.fields if _is_required(field)]
+
+        declared: dict[str, seen.Field] = {one.encode_name: one for one in getattr(info, "fields", ())}
+        types = {name: field.type for name, field in declared.items()}
+        self._fields = {
+            one.name: ValueCheck(f"{where}.{one.name}", one.type, types.get(one.name)) for one in member.fields
+        }
+        self._defaults = {name: _Default(f"{where}.{name}", one) for name, one in declared.items() if _has_default(one)}
+        self._required = [one.name for one in member.fields if _is_required(one, declared.get(one.name))]
+        #: The order in which a command writes the fields.
+        self._order = sorted(declared) if member.is_model else list(declared)
 
     def convert(self, data: bytes) -> bytes:
         values = self.read(data)
@@ -191,11 +232,16 @@ class _RecordCheck:
             raise _OtherMember
 
         unset = self._take_unset(values)
-        values = {name: self._field(name).convert(value) for name, value in values.items()}
+        values = {name: self._field(name).convert(value) for name, value in values.items() if value != OMITTED}
+        for name in self._defaults.keys() - values.keys():
+            values[name] = self._defaults[name].encoded()
+            if self._member.is_model:
+                unset.add(name)
+
         for name in self._required:
             if name not in values:
-                raise InvalidValue(f"{self._where}.{name} is missing, and has no constant default")
-        return self._write(values, unset)
+                raise InvalidValue(f"{self._where}.{name} is missing, and has no default")
+        return self._write({name: values[name] for name in self._order if name in values} | values, unset)
 
     def merged(self, values: dict[str, bytes], fields: dict[str, bytes]) -> bytes:
         unset = self._take_unset(values) - fields.keys()
@@ -250,8 +296,13 @@ class _RecordCheck:
         return encode(fields)
 
 
-def _is_required(field: Field) -> bool:
-    return field.default is None and not field.is_optional
+def _has_default(field: seen.Field) -> bool:
+    return field.default is not NODEFAULT or field.default_factory is not NODEFAULT
+
+
+def _is_required(stored: Field, declared: seen.Field | None) -> bool:
+    """The recorded default is for old rows, so it does not count once the class has removed its own."""
+    return stored.default is None and not stored.is_optional if declared is None else declared.required
 
 
 def _map_header(length: int) -> bytes:

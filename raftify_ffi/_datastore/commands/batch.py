@@ -21,7 +21,7 @@ from ..._errors import OLDER_RELEASE, OTHER_RELEASE, QuotaExceeded, Refused
 from ..._formats import ADMIN_PREFIX, HOSTED_KIT_FORMAT
 from ..._machine.large_calls import checked_growth
 from ..._machine.view import MachineView
-from ..._model.prepare import WAIT, PrepareBatch, Verdict
+from ..._model.prepare import WAIT, PrepareBatch, Reply, Verdict
 from ..admin.repair_run import repair_too_large, run_repair
 from ..kit.interface import KitBatch
 from ..kit.routing import is_kit_command, needs_newer_format
@@ -159,9 +159,15 @@ class BatchRun:
     def _run_repair(self, call: bytes) -> Verdict:
         self.begin_call(_REPAIR)
         self.draft.begin(_REPAIR)
-        entry, growth = run_repair(call, self._machine.interface.name, self._binding, self._fields, self.draft)
+        outcome = run_repair(call, self._machine, self._binding, self._fields, self.draft)
+        if isinstance(outcome, Reply):
+            return outcome
+
+        entry, growth = outcome
         entry.version = self.version
-        if (verdict := self.judge(entry, growth)) is None:
+        if entry.tables:
+            self.ends_at = -math.inf  # the draft lacks these rows, so the next command must wait until they are applied
+        if (verdict := self.judge(entry, growth + self.quota.growth_of_alarms(self.draft.alarms))) is None:
             raise repair_too_large(self.max_entry_bytes)
         return verdict
 

@@ -5,7 +5,7 @@ from itertools import batched, islice
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from ..._tables.byte_table import ByteTable
+from ..._tables.byte_table import ByteTable, size_change
 from ..._tables.entry_sorter import EntrySorter
 from ..._values.codec.zones import MissingZone
 from .row_reader import ROW_ERRORS, RowReader
@@ -72,6 +72,11 @@ class IndexEntries:
         except ROW_ERRORS:
             return None, False
         return value, self.definition.is_unique and not has_none
+
+    @staticmethod
+    def entry_size(key: bytes, value: bytes | None) -> float:
+        """Returns what a row with these encoded values adds to the state."""
+        return 0 if value is None else size_change(value + key, None, b"%d" % len(key))
 
     def update(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
         """None stands for a missing row. It is safe to repeat a call that has been interrupted."""

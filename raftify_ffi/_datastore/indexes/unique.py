@@ -26,16 +26,20 @@ def check_unique(
             if value is None or not is_unique or value == index.value_of(before)[0]:
                 continue
             if index.is_shared(value):
-                text = f"another row of {where} has the same {_listed(index)}, which must be unique; use another value"
-                raise violation(text, where, index)
+                raise taken_value(where, index)
             if index.failures:
-                raise _unchecked_value(where, index)
+                raise unchecked_value(where, index)
 
 
-def _unchecked_value(where: str, index: IndexEntries) -> Refused:
+def taken_value(where: str, index: IndexEntries) -> UniqueViolation:
+    text = f"another row of {where} has the same {listed_fields(index)}, which must be unique; use another value"
+    return violation(text, where, index)
+
+
+def unchecked_value(where: str, index: IndexEntries) -> Refused:
     """A row that the index lacks may have the same value. Another leader may be able to read it."""
     text = (
-        f"the leader cannot check that the {_listed(index)} of {where} is unique, because it cannot index a row: "
+        f"the leader cannot check that the {listed_fields(index)} of {where} is unique, because it cannot index a row: "
         f"{index.failures[min(index.failures)]}. Fix that, or delete the row, and retry the call"
     )
     return Refused(text, code=UNKNOWN_VALUE).of_the_library()
@@ -48,9 +52,7 @@ def violation(text: str, where: str, index: IndexEntries) -> UniqueViolation:
 
 
 def existing_duplicates(where: str, index: IndexEntries) -> UniqueViolation:
-    text = (
-        f"several rows of {where} have this {_listed(index)}; find them with scan(prefix=…), and change or delete some"
-    )
+    text = f"several rows of {where} have this {listed_fields(index)}; find them with scan(prefix=…), and change or delete some"
     return violation(text, where, index)
 
 
@@ -58,9 +60,9 @@ def describe_duplicates(where: str, indexes: TableIndexes) -> Iterator[str]:
     for index in indexes.by_fields.values():
         if count := index.duplicates:
             rows = "1 row" if count == 1 else f"{count:,} rows"
-            yield f"{where} has {rows} with a duplicate {_listed(index)}, which must be unique; change or delete them"
+            yield f"{where} has {rows} with a duplicate {listed_fields(index)}, which must be unique; change or delete them"
 
 
-def _listed(index: IndexEntries) -> str:
+def listed_fields(index: IndexEntries) -> str:
     *first, last = index.definition.fields
     return f"{', '.join(first)} and {last}" if first else last

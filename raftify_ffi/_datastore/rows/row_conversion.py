@@ -76,7 +76,7 @@ class StoredType:
         counterparts = {one.identity: one for one in stored}
         for member in own:
             if member.kind == RECORD:
-                record = StoredRecord(where, member, counterparts[member.identity], _record_info(info, member))
+                record = StoredRecord(where, member, counterparts[member.identity], record_info(info, member))
                 self._records.setdefault(_ARRAY if member.is_array else _MAP, []).append(record)
             elif member.items:
                 self._add_container(member, counterparts[member.identity])
@@ -99,7 +99,7 @@ class StoredType:
 
     def _add_container(self, own: Member, stored: Member) -> None:
         category = _MAP if own.kind == "dict" else _ARRAY
-        infos = _part_infos(self._info, category) or [None] * len(own.items)
+        infos = part_infos(self._info, category) or [None] * len(own.items)
         self._is_set |= own.kind in _SETS
         self._parts[category] = [
             StoredType(f"{self._where}[…]", *types) for types in zip(own.items, stored.items, infos, strict=True)
@@ -378,7 +378,7 @@ def _values_of(members: list[Member]) -> dict[bytes, Any]:
     return {encode_default(value) or b"": value for value in values}
 
 
-def _record_info(info: seen.Type | None, member: Member) -> Any:
+def record_info(info: seen.Type | None, member: Member) -> Any:
     tag = None if member.tag is None else member.tag[1]
     for one in [] if info is None else flattened(info):
         is_array = isinstance(one, seen.NamedTupleType) or getattr(one, "array_like", False)
@@ -387,7 +387,7 @@ def _record_info(info: seen.Type | None, member: Member) -> Any:
     return None
 
 
-def _part_infos(info: seen.Type | None, category: str) -> list[Any]:
+def part_infos(info: seen.Type | None, category: str) -> list[Any]:
     """A union has at most one container of each category."""
     for one in [] if info is None else flattened(info):
         if isinstance(one, seen.DictType) and category == _MAP:

@@ -155,6 +155,11 @@ class RowType(TableType):
                 return outside_transaction(self.decode, data)
         return NODEFAULT
 
+    def problem_of_key(self, key: bytes) -> str | None:
+        """Returns why a new key breaks a constraint."""
+        check = self._key_constraints
+        return None if check is None else check.problem(self.lenient_key.decode(key))
+
     def check_key(self, key: Any) -> None:
         """An existing key may break a constraint, and so may a key from `__init__` or `upgrade`."""
         if self.key.check is not None:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._classes.snapshot.framing import DATASTORE_KEY, MAGIC, ROW, ROW_HEADER_BYTES, Pacer, first_row_length, row
+from ..._classes.timed import Alarms
 from ..._context.moment import Moment
 from ..._tables.byte_table import ByteTable
 from ..._tables.field import PIECE_ENTRIES, pieces
@@ -65,24 +66,17 @@ class _AlarmFailures(_Row, tag="failures"):
     alarms: dict[str, AlarmFailure]
 
 
-class _KitChunk(_Row, tag="kit"):
+class KitChunk(_Row, tag="kit"):
     """The next bytes of the kit's own state."""
 
     data: bytes
 
 
+AlarmRow = _Clock | _FreshAlarms | _AlarmTimes
+
 END_ROW: Final = row(msgpack.encode(None))
 decode_row: Final = msgpack.Decoder(
-    _KitChunk
-    | SchemaRow
-    | FieldRow
-    | TableRows
-    | _Clock
-    | _FreshAlarms
-    | _AlarmTimes
-    | _RunningAttempts
-    | _AlarmFailures
-    | None
+    KitChunk | SchemaRow | FieldRow | TableRows | AlarmRow | _RunningAttempts | _AlarmFailures | None
 ).decode
 
 
@@ -134,7 +128,7 @@ async def with_kit(rows: Iterator[bytes], kit: AsyncIterator[bytes] | None) -> A
 
     if kit is not None:
         async for chunk in kit:
-            yield row(msgpack.encode(_KitChunk(chunk)))
+            yield row(msgpack.encode(KitChunk(chunk)))
     yield END_ROW
 
 
@@ -153,6 +147,15 @@ def first_schema(start: bytes, rest: Iterator[bytes]) -> Schema:
     if not isinstance(value, SchemaRow):
         raise ValueError("the state of the datastore does not start with its schema")
     return decode_schema(value.data)
+
+
+def load_alarms(alarms: Alarms, value: AlarmRow) -> None:
+    if isinstance(value, _Clock):
+        vars(alarms).update(msgspec.structs.asdict(value))
+    elif isinstance(value, _FreshAlarms):
+        alarms.fresh.update(value.alarms)
+    else:
+        alarms.times.update(value.alarms)
 
 
 class ContentsReader:
@@ -206,19 +209,15 @@ class ContentsReader:
             contents.tables[value.table].extend(value.rows.items())
         elif isinstance(value, FieldRow):
             contents.set_field(value.name, value.data)
-        elif isinstance(value, _Clock):
-            vars(contents.alarms).update(msgspec.structs.asdict(value))
-        elif isinstance(value, _FreshAlarms):
-            contents.alarms.fresh.update(value.alarms)
-        elif isinstance(value, _AlarmTimes):
-            contents.alarms.times.update(value.alarms)
+        elif isinstance(value, AlarmRow):
+            load_alarms(contents.alarms, value)
         elif isinstance(value, _RunningAttempts):
             for name, turn in value.alarms.items():
                 contents.attempts.start(name, turn)
         elif isinstance(value, _AlarmFailures):
             for name, failure in value.alarms.items():
                 contents.attempts.add_failure(name, failure)
-        elif isinstance(value, _KitChunk):
+        elif isinstance(value, KitChunk):
             self.kit_reading = self.kit_reading or self._kit.load().new_reading()
             yield from without_collections(self.kit_reading.take(value.data))
         elif value is None:

@@ -1,12 +1,13 @@
-"""Converts between stored values and JSON, by their type and without a loss (docs/reference/limits/datastores.md).
+"""Converts between stored values and JSON, by their type and without a loss (docs/reference/limits/table-command.md).
 
 A value has its ordinary JSON form wherever its type makes that unambiguous. In a union, a value that would be read as
 another member is wrapped in an object that names its own, such as `{"$float": "NaN"}` for `float | str`.
 """
 
+import difflib
 import functools
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from msgspec import Raw, msgpack
@@ -20,7 +21,7 @@ from ..types.type_text import WRAPPED_TYPES
 from .json_scalars import TEXT_FORMS, Choices, DecimalNumber, Float, Int, MemberForm, WholeNumber
 from .json_text import InvalidValue, UnknownField, at, quoted
 from .json_wrapped import Secret, Url, has_secrets
-from .untyped import decode_untyped
+from .untyped import OMITTED, decode_untyped
 
 _encode: Final = msgpack.Encoder().encode
 
@@ -53,7 +54,7 @@ class JsonForm:
         return self.show(decode_untyped(data))
 
     def from_json(self, value: Any) -> bytes:
-        """Raises `InvalidValue`."""
+        """Raises `InvalidValue`. A record may lack fields, because only the leader knows today's defaults."""
         return _encode(self.store(value))
 
     def show(self, stored: Any) -> Any:
@@ -68,15 +69,15 @@ class JsonForm:
         return show_untyped(stored)
 
     def store(self, value: Any) -> Any:
-        if self._is_wrapped(value):
+        members = self._members
+        if self._wrappers and self._is_wrapped(value):
             [(wrapper, value)] = value.items()
-            member = next((one for one in self._members if one.wrapper == wrapper and one.reads(value)), None)
-        else:
-            member = self._reader_of(value)
+            members = [one for one in members if one.wrapper == wrapper]
 
-        if member is None:
-            raise InvalidValue(f"expected {self._name}, got {self._quoted(value)}")
-        return member.store(value)
+        for member in members:
+            if member.reads(value):
+                return member.store(value)
+        raise InvalidValue(f"expected {self._name}, got {self._quoted(value)}")
 
     def reads(self, value: Any) -> bool:
         """Whether the type takes JSON of this shape. Its contents may still be invalid."""
@@ -242,7 +243,6 @@ class _Record(MemberForm):
 
         self._fields = {one.name: json_form(one.type, skips) for one in member.fields}
         self._defaults = {one.name: one.default for one in member.fields if one.default is not None}
-        self._optional = {one.name for one in member.fields if one.is_optional}
         #: The names of an array's items.
         self._names = list(self._fields) if member.tag is None else [member.tag[0], *self._fields]
 
@@ -304,12 +304,11 @@ class _Record(MemberForm):
             else:
                 at(name, self._skip_field, name)
 
-        unset = at(UNSET_KEY, functools.partial(self._checked_unset, given), unset) if self._is_model else []
-        for name in self._fields:
-            if name not in entries and name not in self._optional:
-                entries[name] = at(name, self._default_of, name)
-                unset.append(name)
-        return [entries[name] for name in self._names] if self._is_array else self._with_unset(entries, unset)
+        if self._is_array:
+            return [entries.get(name, Raw(OMITTED)) for name in self._names]
+        if unset != []:
+            unset = at(UNSET_KEY, functools.partial(self._checked_unset, given), unset)
+        return self._with_unset(entries, unset)
 
     def _checked_unset(self, given: dict[str, Any], names: Any) -> list[str]:
         """Removes the names of skipped fields."""
@@ -321,12 +320,14 @@ class _Record(MemberForm):
     def _skip_field(self, name: str) -> None:
         entry = f"{self._class_name}.{name}" if self._class_name else ""
         if not (entry and self._skips is not None and self._skips(entry)):
-            raise UnknownField(f"there is no such field; the fields are {', '.join(self._fields)}", entry)
+            raise UnknownField(f"there is no such field; {other_names(name, self._fields)}", entry)
 
-    def _default_of(self, name: str) -> Raw:
-        if name not in self._defaults:
-            raise InvalidValue("the field is missing, and has no constant default; add it")
-        return Raw(self._defaults[name])
+
+def other_names(name: str, fields: Collection[str]) -> str:
+    """Returns the advice for a name that is not one of the fields."""
+    by_lower_case = {field.lower(): field for field in fields}
+    close = difflib.get_close_matches(name[:100].lower(), by_lower_case, n=1)
+    return f"the closest is {by_lower_case[close[0]]}" if close else f"the fields are {', '.join(fields)}"
 
 
 # ---- types -----------------------------------------------------------------------------------------------------------

@@ -26,7 +26,10 @@ class InvalidValue(ValueError):
 
 
 class MalformedJson(InvalidValue):
-    pass
+    def __init__(self, problem: str, position: int | None = None) -> None:
+        super().__init__(problem if position is None else f"invalid JSON at character {position + 1}: {problem}")
+        #: What is wrong, and the index of that character if the syntax is invalid.
+        self.problem, self.position = problem, position
 
 
 class UnknownField(InvalidValue):
@@ -60,18 +63,27 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return entries
 
 
-_parse: Final = json.JSONDecoder(parse_float=Decimal, object_pairs_hook=_object).decode
+_DECODER: Final = json.JSONDecoder(parse_float=Decimal, object_pairs_hook=_object)
 _write: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, check_circular=False).encode
 
 
 def parse_json(text: str) -> Any:
     """A number with a fraction or an exponent becomes a `Decimal`, so that it keeps its digits."""
+    return _parsed(_DECODER.decode, text)
+
+
+def parse_json_at(text: str, start: int) -> tuple[Any, int]:
+    """Like `parse_json`, for the value that begins at `start`. It also returns the index after that value."""
+    return _parsed(_DECODER.raw_decode, text, start)
+
+
+def _parsed[T](parse: Callable[..., T], *arguments: Any) -> T:
     try:
-        return _parse(text)
+        return parse(*arguments)
     except InvalidValue:
         raise
     except json.JSONDecodeError as error:
-        raise MalformedJson(f"invalid JSON at character {error.pos + 1}: {error.msg.removesuffix(' at')}") from None
+        raise MalformedJson(error.msg.removesuffix(" at"), error.pos) from None
     except ValueError, InvalidOperation:
         raise MalformedJson("a number is too large; check it") from None
     except RecursionError:

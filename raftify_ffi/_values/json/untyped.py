@@ -10,6 +10,9 @@ from ..types.additions import map_as_array
 _MAP_STARTS: Final = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 _ARRAY_STARTS: Final = frozenset((*range(0x90, 0xA0), 0xDC, 0xDD))
 
+#: Stands for a field that a record leaves to its default, if that record is stored as an array. It is never stored.
+OMITTED: Final = msgpack.encode(msgpack.Ext(127, b""))
+
 
 class Extension(msgspec.Struct, frozen=True):
     """A time with its zone. Unlike msgspec's `Ext`, it can be a dict key."""

@@ -81,12 +81,13 @@ async def test_an_export_and_an_import_erase_retired_values(tmp_path, logs, capl
 
 async def test_a_cluster_that_stores_retired_values_imports_them(tmp_path, logs):
     async with one_node(logs, load(retiring(RETIRED)).Club()) as raft:
-        changed = (await table(tmp_path, "export", raft.addr)).stdout.replace(SECRET, "changed")
+        tables = ("cards", "members", "offices")
+        changed = (await table(tmp_path, "export", raft.addr, *tables)).stdout.replace(SECRET, "changed")
 
         done = await table(tmp_path, "import", raft.addr, "-", "--overwrite", stdin=changed.encode())
 
         assert (done.returncode, done.stderr) == (0, "")
-        assert (await table(tmp_path, "export", raft.addr)).stdout == changed
+        assert (await table(tmp_path, "export", raft.addr, *tables)).stdout == changed
 
 
 MISSPELLED = retiring(["fax", "Phone.pin", "cards", "motto"])

@@ -66,8 +66,11 @@ def sorted_lines(export):
 async def test_an_export_has_the_lines_that_the_release_exported(tmp_path, name, source):
     directory = unpacked(COMMIT, name, tmp_path)
     expected = (directory / "export.jsonl").read_text(encoding="utf-8")
+    lines = sorted_lines(await cli(directory, "table", "export", source))
 
-    assert sorted_lines(await cli(directory, "table", "export", source)) == sorted_lines(expected)
+    alarms = [line for line in lines if line.startswith('{"alarm"')]  # that release left them out
+    assert lines == alarms + sorted_lines(expected)
+    assert [json.loads(line)["alarm"] for line in alarms] == (["distant", "soon"] if name == "desk" else [])
 
 
 # ---- a datastore that several releases have written

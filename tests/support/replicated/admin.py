@@ -8,6 +8,7 @@ from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi._errors import Refused, apply_error
 from raftify_ffi._formats import ADMIN_PREFIX
 from raftify_ffi._machine.admin_reads import answer_admin_query
+from raftify_ffi._model.prepare import Reply
 from raftify_ffi._tables.keys import encode_int
 from support.replicated.datastores import Pair
 
@@ -32,6 +33,8 @@ class _Connection:
         (outcome,) = self._pair.commit(data)
         if isinstance(outcome, Refused):
             raise apply_error(outcome.to_text(), committed=False)
+        if isinstance(outcome, Reply):
+            return outcome.result
         assert isinstance(outcome, bytes), outcome
         return outcome
 

@@ -34,6 +34,11 @@ async def test_a_terminal_gets_rows_that_fit_and_a_progress_bar(desk, tmp_path):
     code, text = await asyncio.to_thread(in_terminal, [*TABLE, "export", desk.addr, "--file", "rows"], tmp_path, [])
     assert code == 0 and "\rexporting [" in text and "of 5,001 rows" in text
 
+    code, text = await asyncio.to_thread(
+        in_terminal, [*TABLE, "import", desk.addr, "rows", "--overwrite"], tmp_path, []
+    )
+    assert code == 0 and "\rchecking [" in text and "\rimporting [" in text
+
 
 @pytest.mark.parametrize("number", [None, signal.SIGINT, signal.SIGTERM], ids=["closed pipe", "Ctrl-C", "SIGTERM"])
 async def test_an_export_that_ends_early_leaves_no_temporary_files(desk, tmp_path, number):

@@ -207,6 +207,14 @@ def test_a_datastore_is_measured_with_each_kind_of_row(tmp_path: Path) -> None:
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.deep
+def test_an_import_is_measured_for_each_format(tmp_path: Path) -> None:
+    done = run(["table_import.py", "100", "1"], tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert (done.stdout.count("| users.jsonl |"), done.stdout.count("| users.csv |")) == (2, 2), done.stdout
+    assert not any(tmp_path.iterdir())
+
+
 def test_the_restart_of_a_datastore_is_compared_with_another_build(tmp_path: Path) -> None:
     done = run(["run.py", "--restart"], tmp_path, BENCH_ORDERS="1000", BENCH_OLDER_PYTHON=sys.executable)
     assert done.returncode == 0, done.stdout + done.stderr

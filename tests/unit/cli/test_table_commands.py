@@ -1,7 +1,9 @@
 """`raftify_cli table` on a running node."""
 
+import asyncio
 import json
 import shlex
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import pytest
@@ -77,6 +79,46 @@ async def test_scan_takes_ranges_and_says_how_to_continue(cli):
     assert keys(await cli("scan orders " + first.stderr.partition("continue with ")[2])) == [["bob", 1]]
 
 
+async def test_an_index_takes_the_start_of_a_text_or_whole_values_as_its_prefix(desk, cli):
+    await desk.call(Desk.sign_up, [User("Annie", "ann@example.org.uk")])
+
+    assert keys(await cli("scan users --index email --prefix ann@")) == ["ann", "annie"]
+    assert keys(await cli("""scan users --index email --prefix '["ann@example.org"]'""")) == ["ann"]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ("orders --where status=open", [["ann", 2], ["bob", 1], ["cy", 1]]),
+        ("orders --where status=open --reverse", [["cy", 1], ["bob", 1], ["ann", 2]]),
+        ("orders --where status=open --where total=9.00", [["bob", 1], ["cy", 1]]),
+        ("orders --where status=open --start b", [["bob", 1], ["cy", 1]]),
+        ("orders --where total=9 --index status,total", [["bob", 1], ["cy", 1], ["ann", 1]]),
+        ("orders --where at=2027-01-01T01:00:00+01:00", [["cy", 1]]),
+        ("orders --where at=null --where total=9", [["ann", 1], ["bob", 1]]),
+        ("users --where tags=[] --where age=30", ["ann"]),
+    ],
+)
+async def test_where_filters_by_fields_and_says_how_to_continue(desk, cli, options, expected):
+    await desk.call(Desk.place, "cy", 1, Order("open", Decimal("9.0"), datetime(2027, 1, 1, tzinfo=UTC)))
+    found, after = [], ""
+    for _ in expected:
+        done = await cli(f"scan {options} --limit 1 {after}")
+        found += keys(done)
+        after = done.stderr.partition("continue with ")[2]
+
+    assert (found, after) == (expected, "")
+
+
+async def test_where_reads_only_the_rows_of_an_index_and_also_filters_a_directory(cli, tmp_path, monkeypatch):
+    monkeypatch.delattr(TableAdmin, "scan")
+
+    assert keys(await cli("scan orders --where status=paid")) == [["ann", 1]]
+    assert keys(await table(tmp_path, "scan", "logs", "orders", "--where", "status=paid")) == [["ann", 1]]
+    assert "the closest is status" in failure(await cli("scan orders --where state=paid"), ExitCode.USAGE)
+    assert 'expected "open" | "paid"' in failure(await cli("scan orders --where status=lost"), ExitCode.USAGE)
+
+
 async def test_scan_reads_more_than_a_page(desk, cli):
     await desk.call(Desk.score, dict.fromkeys(range(2500), 1.0))
 
@@ -99,12 +141,17 @@ async def test_set_and_delete_show_the_row_before_and_after(desk, cli):
     assert "nothing was deleted" in failure(await cli("delete users ann"), ExitCode.FAILURE)
 
 
-async def test_a_rejected_write_changes_nothing(desk, cli):
+async def test_a_rejected_write_or_a_dry_run_changes_nothing(desk, cli):
     before = await desk.call(Desk.everything)
 
+    assert answer(await cli("""set users x '{"name": "X", "email": "x"}' --dry-run"""))["after"]["age"] == 0
+    assert "would be updated" in (await cli("set signups 7 --dry-run -o table")).stdout
+    assert (
+        await cli("import - --table scores --dry-run", b"key,value\n1,2")
+    ).stdout == "would import 1 row into scores\n"
     assert "email" in failure(await cli("set users bob --field email=ann@example.org"), ExitCode.REJECTED)
     assert "--field age: expected int" in failure(await cli("set users bob --field age=old"), ExitCode.USAGE)
-    assert "VALUE.email: the field is missing" in failure(await cli("""set users x '{"name": "X"}'"""), ExitCode.USAGE)
+    assert "email is missing" in failure(await cli("""set users x '{"name": "X"}'"""), ExitCode.REJECTED)
     assert "invalid JSON" in failure(await cli("""set orders '["bob", 1]' --field 'extra={"a": 1'"""), ExitCode.USAGE)
     assert "either a whole row" in failure(await cli("set users bob"), ExitCode.USAGE)
     assert "is not a table" in failure(await cli("set signups a 1"), ExitCode.USAGE)
@@ -136,7 +183,7 @@ async def test_a_table_with_rows_needs_overwrite(cli):
     assert keys(await cli("scan scores")) == []
 
     imported = answer(await cli("import - --overwrite -o json", lines))
-    assert imported == {"rows": {"scores": 1, "users": 1}, "fields": [], "retired": {}}
+    assert (imported["rows"], imported["fields"], imported["retired"]) == ({"scores": 1, "users": 1}, [], {})
     assert keys(await cli("scan users")) == ["U00000", "ann", "bob"]
 
 
@@ -149,6 +196,12 @@ async def test_a_table_with_rows_needs_overwrite(cli):
         (b'{"field": "users", "value": 1}', "line 3: users is a table"),
         (b'{"key": 1, "value": 1}', "but it has key, value"),
         (b'{"table": "scores", "key": 2, "val', "line 3: invalid JSON"),
+        (
+            b'{"table": "users", "key": "x", "value": {"Name": 1}}',
+            "value.Name: there is no such field; the closest is name",
+        ),
+        (b'{"table": "scores", "key": 1, "value": 2}', "line 3: the key 1 is also in line 1"),
+        (b'{"alarm": "a", "seconds": 1}', "line 3: Desk has no alarms; derive it from Timed, or pass --ignore alarms"),
         (b'{"table": "users", "key": "Zo\xeb"}', "line 3: the text is not UTF-8"),
     ],
 )
@@ -165,31 +218,37 @@ async def test_a_file_loads_however_it_was_saved(cli):
             ("utf-8", "\ufeff", "\r\n"),
             ("utf-8", "\n \n", "\r"),
             ("utf-16", "", "\r\n\r\n"),
-            ("utf-16-be", "", "\n"),
-            ("utf-32", "", "\n"),
+            ("gb18030", "", "\n"),
         ]
     ):
         name = f"Zoë\u2028😀{number}"
-        lines = [{"table": "users", "key": "ann", "value": ANN | {"name": name}}, {"field": "signups", "value": number}]
+        lines = [{"table": "users", "key": "ann", "value": ANN | {"name": name}}, {"field": "signups", "value": 2}]
         text = start + end.join(json.dumps(line, ensure_ascii=False) for line in lines)
 
-        done = await cli("import - --overwrite", text.encode(encoding))
+        done = await cli(f"import - --overwrite --encoding {encoding}", text.encode(encoding))
 
-        assert done.stdout == "imported 1 row into users, the field signups\n", done.stderr
+        assert done.stdout == "imported 1 row into users\n", done.stderr
         assert answer(await cli("get users ann"))["value"]["name"] == name
 
 
-async def test_a_failed_import_names_the_line_from_which_it_resumes(cli):
-    rows = users(1200)
-    rows[700].email = "bob@example.org"
-    lines = as_lines(rows).encode()
+async def test_a_failed_import_names_the_line_from_which_it_resumes(desk, cli, monkeypatch):
+    lines, upsert, loop = as_lines(users(1200)).encode(), TableAdmin.upsert, asyncio.get_running_loop()
 
-    message = failure(await cli("import - --overwrite", lines), ExitCode.REJECTED)
-    assert "stdin, line 701: " in message and "The last committed line is 700" in message
+    async def after_a_rival(admin, *arguments, **options):
+        rival = desk.call(Desk.sign_up, [User("Rival", "u700@example.org")])
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(rival, loop))
+        return await upsert(admin, *arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(TableAdmin, "upsert", after_a_rival)
+        message = failure(await cli("import - --overwrite", lines), ExitCode.REJECTED)
+    assert "stdin, line 701: " in message and "Stored 700 of 1,200 rows, up to line 700" in message
     assert message.endswith("--resume 700\n")
     assert len(keys(await cli("scan users --prefix U"))) == 700
 
-    await cli("delete users bob")
+    again = failure(await cli("import - --resume 700", lines), ExitCode.REJECTED)
+    assert 'line 701: the stored row "rival" of users has the same email' in again and "--resume" not in again
+    await cli("delete users rival")
     assert (await cli("import - --resume 700", lines)).stdout == "imported 500 rows into users\n"
     assert len(keys(await cli("scan users --prefix U --limit 0"))) == 1200
     assert "ends at line 1200" in failure(await cli("import - --resume 1201", lines), ExitCode.USAGE)
@@ -282,4 +341,5 @@ async def test_import_rejects_a_name_that_the_class_neither_has_nor_retires(cli,
     done = await cli("import - --overwrite", json.dumps(line).encode())
 
     assert done.returncode == ExitCode.USAGE
-    assert f'add "{entry}" to its `retired=`' in done.stderr
+    assert f"Correct the name in the file, or pass --ignore {entry} to discard" in done.stderr
+    assert (await cli(f"import - --overwrite --ignore {entry}", json.dumps(line).encode())).returncode == 0

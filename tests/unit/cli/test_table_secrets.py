@@ -56,6 +56,7 @@ async def test_only_an_export_shows_a_secret_and_an_import_restores_it(vault, cl
         "scan accounts -o table",
         "get accounts 1",
         "get master",
+        "scan accounts --where access=1",
         "set accounts 1 --field access=3",
     ):
         done = await cli(line)
@@ -71,6 +72,17 @@ async def test_only_an_export_shows_a_secret_and_an_import_restores_it(vault, cl
     await vault.call(Vault.clear)
     assert (await cli("import - --overwrite", exported.stdout.encode())).returncode == 0
     assert await vault.call(Vault.everything) == ([ACCOUNT], SecretStr(PASSWORD))
+
+
+async def test_neither_a_filter_nor_an_error_of_an_import_reveals_a_secret(cli):
+    assert "would reveal a secret" in failure(await cli(f"scan accounts --where 'password={PASSWORD}'"), ExitCode.USAGE)
+    for line, stdin in [
+        (f"scan accounts --where 'pasword={PASSWORD}'", ""),
+        (f"set accounts 1 --field 'pasword={PASSWORD}'", ""),
+        ("import - --table accounts --overwrite", f"key,access\n1,{PASSWORD}"),
+        ("import - --table accounts --overwrite", f"1,{PASSWORD}"),
+    ]:
+        assert PASSWORD not in failure(await cli(line, stdin.encode()), ExitCode.USAGE)
 
 
 async def test_neither_a_mask_nor_an_invalid_value_is_stored_or_repeated(vault, cli):

@@ -2,10 +2,10 @@
 
 import enum
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from typing import Annotated, Literal, NamedTuple
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -13,13 +13,14 @@ import pydantic
 import pytest
 from msgspec import Meta, msgpack
 
-from raftify_ffi import Index, Refused, Table, Unique, UniqueViolation
+from raftify_ffi import Index, Refused, StoredAs, Table, Unique, UniqueViolation
 from raftify_ffi._admin.change_summaries import changes_of
-from raftify_ffi._datastore.admin import repair_run
+from raftify_ffi._datastore.admin import table_repair
 from raftify_ffi._formats import INTERNAL_PREFIX
 from raftify_ffi._model.call_format import headroom_prefix
 from raftify_ffi._model.prepare import FULL
 from raftify_ffi._tables.keys import key_codec
+from raftify_ffi._values.json.untyped import OMITTED
 from support.replicated import seeded_types
 from support.replicated.admin import admin_of, by_hand, encoded, key
 from support.replicated.row_releases import Deployment, release
@@ -134,14 +135,96 @@ class Model(pydantic.BaseModel):
         raise ValueError("no size is valid")
 
 
-async def test_constraints_and_validators_do_not_apply_but_the_class_must_decode_the_row():
-    deployment, admin = start(desk_with(User, ranges=Table[int, Checked], models=Table[int, Model]))
-    await admin.set("users", key(1), user("a", age=-1))
-    await admin.set("models", key(1), encoded({"name": "too long", "size": 1}))
-    assert (deployment.state.users[1].age, deployment.state.models[1].name) == (-1, "too long")
+async def test_constraints_and_post_init_apply_but_validators_do_not():
+    short = Annotated[str, pydantic.StringConstraints(max_length=1)]
+    tables = {"ranges": Table[int, Checked], "models": Table[int, Model], "codes": Table[short, int]}
+    deployment, admin = start(desk_with(User, **tables))
+    await admin.set("models", key(1), encoded({"name": "ok", "size": 1}))
 
-    with pytest.raises(Refused, match=r"cannot decode it: .*low is above high"):
-        await admin.set("ranges", key(1), encoded({"low": 2, "high": 1}))
+    for name, at, row, reason in [
+        ("users", key(1), user("a", age=-1), r">= 0 - at `\$.age`"),
+        ("models", key(1), encoded({"name": "too long"}), "at most 3 characters"),
+        ("codes", b"ab", encoded(1), "at most 1 character"),
+        ("ranges", key(1), encoded({"low": 2, "high": 1}), "cannot decode it: .*low is above high"),
+    ]:
+        with pytest.raises(Refused, match=reason):
+            await admin.set(name, at, row)
+    assert len(deployment.log) == 2
+
+
+async def test_a_restored_violation_does_not_prevent_other_changes():
+    deployment, admin = start()
+    await admin.upsert("users", [(key(1), user("a", age=-1))], restores=True)
+    await admin.merge("users", key(1), {"email": encoded("b")})
+
+    with pytest.raises(Refused, match="age"):
+        await admin.merge("users", key(1), {"age": encoded(-2)})
+    assert deployment.state.users[1] == User("b", -1)
+
+
+class OldShare(NamedTuple):
+    can_edit: bool = True
+    name: str = ""
+
+
+@dataclass
+class OldFile:
+    id: UUID
+    shares: list[OldShare]
+    owner: str = "root"
+    is_public: bool = True
+
+
+class Share(NamedTuple):
+    can_edit: bool = False
+    name: str = ""
+
+
+@dataclass
+class File:
+    shares: list[Share]
+    owner: str
+    id: UUID = field(default_factory=uuid4)
+    is_shared: Annotated[bool, StoredAs("is_public")] = False
+
+
+async def test_a_new_row_gets_the_defaults_that_the_leaders_class_has_today():
+    deployment, admin = start(release({"files": Table[int, OldFile]}))
+    new = release({"files": Table[int, File]})
+    deployment.lead(new)
+    deployment.follow(new)
+
+    row = encoded({"owner": "ann", "shares": [[msgspec.Raw(OMITTED), "bob"]]})
+    await admin.set("files", key(1), row)
+    await admin.set("files", key(2), row)
+    first, second = deployment.state.files.values()
+    assert (first.is_shared, first.shares) == (False, [Share(False, "bob")])
+    assert first.id != second.id
+
+    with pytest.raises(Refused, match="owner is missing"):
+        await admin.set("files", key(3), encoded({"shares": []}))
+
+
+async def test_a_dry_run_logs_nothing_and_predicts_the_growth(unhurried):
+    deployment, admin = start()
+    await admin.set("users", key(1), user("a"))
+    rows, size = [(key(1), user("b" * 300)), (key(2), user("a"))], deployment.leader.state_size()
+
+    preview = await admin.preview("users", rows)
+    assert (preview.count, len(deployment.log)) == (2, 2)
+    assert [claim.holder for claim in preview.claims] == [None, key(1)]
+
+    assert await admin.upsert("users", rows, sharing=[key(2)]) == 2
+    assert deployment.leader.state_size() - size == pytest.approx(preview.growth, abs=1)
+
+
+async def test_an_upsert_may_be_told_to_replace_no_row():
+    _, admin = start()
+    await admin.set("users", key(1), user("a"))
+
+    assert await admin.upsert("users", [(key(1), user("a"))], replaces=False) == 1
+    with pytest.raises(Refused, match="another row with this key"):
+        await admin.upsert("users", [(key(1), user("b"))], replaces=False)
 
 
 class Point(NamedTuple):
@@ -174,9 +257,9 @@ async def test_a_merge_replaces_fields_in_every_kind_of_record():
     assert (state.models[1].size, state.models[1].model_fields_set) == (3, {"size"})
     assert (state.points[1], state.pets[1]) == (Point(1, 7, 3), Cat(8))
 
-    for number, field, reason in [(1, "tricks", "no field"), (1, "type", "no field"), (2, "lives", "no named fields")]:
+    for number, name, reason in [(1, "tricks", "no field"), (1, "type", "no field"), (2, "lives", "no named fields")]:
         with pytest.raises(Refused, match=reason):
-            await admin.merge("pets", key(number), {field: encoded(1)})
+            await admin.merge("pets", key(number), {name: encoded(1)})
     with pytest.raises(Refused) as raised:
         await admin.merge("pets", key(3), {"lives": encoded(1)})
     assert raised.value.code == "raftify.no_row"
@@ -263,7 +346,7 @@ async def test_a_field_is_set_for_the_later_commands_of_its_batch_and_undone_wit
 
 @pytest.fixture
 def unhurried(monkeypatch):
-    monkeypatch.setattr(repair_run, "_MAX_UPSERT_SECONDS", 1000.0)
+    monkeypatch.setattr(table_repair, "_MAX_UPSERT_SECONDS", 1000.0)
 
 
 @pytest.mark.parametrize(("third", "error"), [(user("a"), UniqueViolation), (user(1), Refused)])
@@ -279,14 +362,14 @@ async def test_an_upsert_commits_the_rows_before_a_rejected_one(unhurried, third
 
 async def test_an_upsert_is_limited_in_rows_bytes_and_time(unhurried, monkeypatch):
     deployment, admin = start()
-    rows = [(key(number), user(str(number))) for number in range(600)]
-    assert await admin.upsert("users", rows) == 500
+    rows = [(key(number), user(str(number))) for number in range(1100)]
+    assert await admin.upsert("users", rows) == 1000
     assert await admin.upsert("users", [(key(number), user(str(number) * 100_000)) for number in range(5)]) == 2
     assert await admin.upsert("users", [(key(1), user("x" * 1_000_000)), *rows]) == 1
 
     (verdict,) = deployment.prepare(by_hand(call="upsert", table="users", rows=rows))
-    assert "send between 1 and 500" in verdict.text
-    monkeypatch.setattr(repair_run, "_MAX_UPSERT_SECONDS", -1.0)
+    assert "send between 1 and 1,000" in verdict.text
+    monkeypatch.setattr(table_repair, "_MAX_UPSERT_SECONDS", -1.0)
     assert await admin.upsert("users", rows) == 1
 
 
@@ -343,7 +426,8 @@ async def check_type(sample, seed):
             continue
         if b"total" in row:  # msgspec also encodes an annotated property, which is not a field
             continue
-        assert (await admin.set("rows", key(1), row)).after == row
+        stored = (await admin.set("rows", key(1), row)).after
+        assert stored == row if declared.has_own_fields(row) else declared.completed(stored) == declared.completed(row)
 
         try:
             change = await admin.set("rows", key(1), seeded_types.mutated(rng, row))
@@ -394,7 +478,13 @@ async def test_batches_of_commands_and_repairs_match_a_model(unhurried, seed):
             return by_hand(call=kind, table="users", key=key(number))
         if kind == "upsert":
             several = [(rng.randrange(8), User(rng.choice("abcdefgh"), 1)) for _ in range(4)]
-            all(store(rows, *one) for one in several)
+            # It stops before a key or an email that an earlier one of its rows has changed.
+            old, changed = dict(rows), set()
+            for at, one in several:
+                was_taken = any(other.email == one.email for number, other in old.items() if number != at)
+                if at in changed or was_taken or not store(rows, at, one):
+                    break
+                changed |= {at} if one != old.get(at) else set()
             return by_hand(call=kind, table="users", rows=[(key(at), encoded(one)) for at, one in several])
         if kind == "command":
             store(rows, number, row)

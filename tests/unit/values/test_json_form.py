@@ -138,9 +138,7 @@ def test_a_value_has_this_json_and_is_read_back_from_it(annotation, value, text)
         (int | None, "3.0", 3),
         (Decimal, "0.10", Decimal("0.10")),
         (set[int], "[2, 1, 2]", {1, 2}),
-        (Point, "[1]", Point(1, 0)),
         (Cat, '{"lives": 9}', Cat(9)),
-        (Profile, '{"name": "Ann"}', Profile(name="Ann")),
         (datetime, '"2027-10-31 02:30:00[Europe/Paris]"', AMBIGUOUS.replace(tzinfo=PARIS)),
         (datetime, '"2027-10-31T02:30:00+01:00[Europe/Paris]"', AMBIGUOUS.replace(tzinfo=PARIS, fold=1)),
     ],
@@ -155,7 +153,6 @@ def test_shorter_spellings_are_accepted(annotation, text, value):
     ("annotation", "text", "message"),
     [
         (list[User], '[{"name": "a", "tags": ["b", 3]}]', "value[0].tags[1]: expected str, got 3"),
-        (User, "{}", "value.name: the field is missing"),
         (User, '{"name": "a", "age": 1}', "value.age: there is no such field; the fields are name, tags"),
         (User, '{"name": "a", "name": "b"}', 'value: "name" appears twice'),
         (dict[str, int], '{"a b": true}', 'value["a b"]: expected int, got true'),

@@ -1,0 +1,229 @@
+"""`ImportCheck`: the first pass of `raftify_cli table import`, which writes nothing to the cluster.
+
+The leader checks each batch in a dry run, while the next one is read. Keys and unique values are compared at the end.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from msgspec import msgpack
+
+from .._admin.table_admin import MAX_UPSERT_BYTES
+from .._classes.admin_calls import UNSUPPORTED
+from .._classes.timed import alarm_size
+from .._datastore.admin.repairs import INVALID_ROW, MAX_UPSERTED_ROWS, Preview, RowChange
+from .._errors import OLDER_RELEASE, ProposalTooLarge, Refused
+from .._util.cancel_scope import cancel_all
+from .._values.json.json_text import json_line, quoted
+from . import _render
+from ._exit import CliError, ExitCode, code_of, one_line
+from ._table_input import Input
+from ._table_output import counted
+from ._table_rows import ALARMS, Write
+from ._table_sources import ClusterSource
+from ._table_spool import Batch, Conflict, Spool
+
+#: The leader rejects a row with these errors.
+_ROW_ERRORS: Final = (Refused, ProposalTooLarge)
+
+
+class Mode(NamedTuple):
+    is_export: bool
+    overwrite: bool
+    #: The last position that an earlier attempt has committed.
+    resume: int | None
+
+    @property
+    def replaces(self) -> bool:
+        return self.overwrite or self.resume is not None
+
+
+class ImportCheck:
+    def __init__(self, source: Input, cluster: ClusterSource, spool: Spool, mode: Mode) -> None:
+        self._source, self._cluster, self._spool, self._mode = source, cluster, spool, mode
+        self._skipped = mode.resume or 0
+        #: The number of rows to write, by their table, and that of the alarms.
+        self.rows: Counter[str] = Counter()
+        self.alarms = 0
+        #: The fields to write, and those that keep their value because the datastore is in use.
+        self.fields: dict[str, RowChange] = {}
+        self.kept_fields: dict[str, RowChange] = {}
+        #: The number of restored values that break a constraint or `Unique`, and a description of the first of each.
+        self.violations = self.duplicates = 0
+        self.first_violation = self.first_duplicate = ""
+
+        self._field_values: dict[str, tuple[int, bytes]] = {}
+        self._growth = 0.0
+        self._room: int | None = None
+
+    def restores(self, table: str) -> bool:
+        """Whether its rows may keep the violations and duplicates that they had when they were exported."""
+        is_empty = not self._cluster.summary(self._cluster.fields[table]).rows
+        return self._mode.is_export and (is_empty or self._mode.resume is not None)
+
+    def run(self, writes: Iterable[Write]) -> None:
+        """Raises `CliError` for the first problem."""
+        running: list[asyncio.Task[None]] = []
+        try:
+            for batch in self._batches(writes):
+                running.append(self._cluster.start(self._check_batch(batch)))
+                if len(running) > 1:
+                    self._cluster.run(running.pop(0))
+            for task in running:
+                self._cluster.run(task)
+        finally:
+            self._cluster.run(cancel_all(running))
+
+        if self._source.number < self._skipped:
+            end = self._source.place(self._source.number)
+            raise CliError(
+                f"--resume {self._skipped}: {self._source.name} ends at {end}; pass the file whose import has failed",
+                ExitCode.USAGE,
+            )
+        self._check_keys()
+        for conflict in self._spool.conflicts(self._skipped):
+            self._judge(conflict)
+        self._check_fields()
+        self._check_quota()
+
+    # ---- reading -----------------------------------------------------------------------------------------------------
+
+    def _batches(self, writes: Iterable[Write]) -> Iterator[Batch]:
+        source, batch, size = self._source, Batch(ALARMS, [], []), 0
+        for name, key, data in writes:
+            if name != batch.name or len(batch.rows) == MAX_UPSERTED_ROWS or size + len(data) > MAX_UPSERT_BYTES:
+                yield from [batch] if batch.rows else []
+                batch, size = Batch(name, [], []), 0
+            batch.numbers.append(source.number)
+            batch.rows.append((key, data))
+            size += len(key) + len(data)
+        yield from [batch] if batch.rows else []
+
+    async def _check_batch(self, batch: Batch) -> None:
+        self._spool.add_keys(batch)
+        if batch.name == ALARMS:
+            await self._check_alarms(batch)
+        elif self._cluster.fields[batch.name].is_table:
+            await self._check_rows(batch)
+        else:
+            self._field_values[batch.name] = batch.numbers[0], batch.rows[0][1]
+
+    async def _check_alarms(self, batch: Batch) -> None:
+        try:
+            await self._cluster.admin.set_alarms(alarms_in(batch), dry_run=True)
+        except Refused as error:
+            advice = ", or pass --ignore alarms to discard them" if error.code == UNSUPPORTED else ""
+            raise self._rejection(error, batch.numbers[0], advice) from error
+        self._spool.add_rows(batch)
+        self._growth += sum(map(alarm_size, alarms_in(batch)))
+        self.alarms += len(batch.rows)
+
+    async def _check_rows(self, batch: Batch) -> None:
+        name = batch.name
+        if self._cluster.summary(self._cluster.fields[name]).rows and not self._mode.replaces:
+            raise CliError(
+                f"{name} is not empty, so nothing was imported; pass --overwrite to replace the rows that have the same "
+                "keys, or --resume LINE to continue a failed import",
+                ExitCode.REJECTED,
+            )
+
+        batch = batch.after(self._skipped)
+        while batch.rows:
+            try:
+                preview = await self._cluster.admin.preview(name, batch.rows, restores=self.restores(name))
+            except _ROW_ERRORS as error:
+                raise self._rejection(error, batch.numbers[0]) from error
+            self._keep(Batch(name, batch.numbers[: preview.count], batch.rows[: preview.count]), preview)
+            batch = batch.after(batch.numbers[preview.count - 1])
+
+    def _keep(self, batch: Batch, preview: Preview) -> None:
+        for position, data in preview.completed.items():
+            batch.rows[position] = batch.rows[position][0], data
+        self._spool.add_rows(batch)
+        self._spool.add_claims(batch, preview.claims)
+
+        self.rows[batch.name] += preview.count
+        self._growth, self._room = self._growth + preview.growth, preview.room
+        for position, violation in preview.violations.items():
+            self._note_violation(batch.numbers[position], violation)
+
+    def _note_violation(self, number: int, violation: str) -> None:
+        self.violations += 1
+        self.first_violation = self.first_violation or f"{self._source.place(number)}: {violation}"
+
+    def _rejection(self, error: Exception, number: int, advice: str = "") -> CliError:
+        code = getattr(error, "code", None)
+        if code == OLDER_RELEASE:
+            return CliError(f"{one_line(error)} (nothing was imported)", ExitCode.REJECTED)
+        return self._source.error(
+            one_line(error) + advice, number, ExitCode.USAGE if code in (INVALID_ROW, UNSUPPORTED) else code_of(error)
+        )
+
+    # ---- comparing ---------------------------------------------------------------------------------------------------
+
+    def _check_keys(self) -> None:
+        if (repeated := self._spool.repeated_key()) is None:
+            return
+
+        field = self._cluster.fields.get(repeated.name)
+        if field is None:
+            what = f"the alarm {quoted(repeated.key.decode())}"
+        else:
+            what = f"the key {quoted(field.key.to_json(repeated.key))}" if field.is_table else f"the field {field.name}"
+        total = f", and {repeated.total:,} rows repeat a key in all" if repeated.total > 1 else ""
+        advice = "" if self._mode.is_export else ", or pass a --key that tells them apart"
+        problem = f"{what} is also in {self._source.place(repeated.first)}{total}; keep one of each{advice}"
+        raise self._source.error(problem, repeated.second)
+
+    def _judge(self, conflict: Conflict) -> None:
+        name, fields, number, other, rows = conflict
+        if isinstance(other, bytes):
+            key = json_line(self._cluster.fields[name].key.to_json(other))
+            problem = f"the stored row {key} of {name} has the same {fields}, which must be unique; change one of them"
+            raise self._source.error(problem, number, ExitCode.REJECTED)
+
+        same = f"{self._source.place(other)} has the same {fields}"
+        if not self.restores(name):
+            raise self._source.error(f"{same}, which must be unique; change one of them", number)
+        self.duplicates += rows
+        self.first_duplicate = self.first_duplicate or f"{self._source.place(number)}: {same}"
+
+    def _check_fields(self) -> None:
+        """A field often counts the keys of a table, so an older value would make a command overwrite a row."""
+        if not self._field_values:
+            return
+        is_in_use = any(field.rows for field in self._cluster.run(self._cluster.admin.listing()).fields)
+
+        for name, (number, data) in self._field_values.items():
+            try:
+                change = self._cluster.run(self._cluster.admin.set_field(name, data, restores=True, dry_run=True))
+            except _ROW_ERRORS as error:
+                raise self._rejection(error, number) from error
+
+            if not is_in_use:
+                self.fields[name] = change
+                self._check_constraints(number, name, data)
+                self._growth += len(change.after or b"") - len(change.before or b"")
+            elif change.before != change.after:
+                self.kept_fields[name] = change
+
+    def _check_constraints(self, number: int, name: str, data: bytes) -> None:
+        try:
+            self._cluster.run(self._cluster.admin.set_field(name, data, dry_run=True))
+        except Refused as error:
+            self._note_violation(number, one_line(error))
+
+    def _check_quota(self) -> None:
+        if self._room is not None and self._growth > self._room:
+            raise CliError(
+                f"{counted(self.rows.total(), 'row')} would add {_render.size_text(int(self._growth))} to the state, but "
+                f"its quota has room for {_render.size_text(self._room)}, so nothing was imported; raise it with "
+                "`raftify_cli quota set ADDR SIZE`, or import fewer rows",
+                ExitCode.REJECTED,
+            )
+
+
+def alarms_in(batch: Batch) -> dict[str, float]:
+    return {name.decode(): msgpack.decode(seconds) for name, seconds in batch.rows}

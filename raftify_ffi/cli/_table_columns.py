@@ -1,0 +1,215 @@
+"""Decides what the columns of a CSV file, or the names in a JSON object, mean for one table."""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from .._admin.stored_field import StoredField
+from .._util.models import UNSET_KEY
+from .._values.json.json_form import other_names
+from .._values.json.json_text import InvalidValue, at, quoted
+from .._values.json.json_wrapped import has_secrets
+from .._values.types.stored_types import NONE, Member
+from ._exit import InvalidUsage
+from ._table_arguments import as_word
+from ._table_cells import ABSENT, CellReaders, without_guard
+
+#: Takes the cells of a row, and returns its encoded key and value. Raises `InvalidValue`.
+type ReadRow = Callable[[Sequence[Any]], tuple[bytes, bytes]]
+
+#: The column for a row that is not one kind of record.
+VALUE_COLUMN: Final = "value"
+
+
+def key_columns(table: StoredField) -> list[str]:
+    """Returns the names that an export gives to the key, or to each item of a tuple."""
+    names = [f"key_{number}" for number in range(1, len(key_types(table)) + 1)] if table.key.is_tuple else ["key"]
+    taken = {_simplified(field.name) for record in table.records for field in record.fields}
+    while not taken.isdisjoint(map(_simplified, names)):
+        names = [f"row_{name}" for name in names]
+    return names
+
+
+def key_types(table: StoredField) -> list[list[Member]]:
+    return table.key_type[0].items if table.key.is_tuple else [table.key_type]
+
+
+def _simplified(name: str) -> str:
+    """`Full Name` and `fullName` both mean `full_name`."""
+    return re.sub(r"[\W_]+", "", name).casefold() or name
+
+
+class _Column(NamedTuple):
+    position: int
+    name: str
+    read: Callable[[Any], Any]
+
+
+class Columns:
+    def __init__(
+        self, table: StoredField, key: Sequence[str], renames: Mapping[str, str], ignored: Sequence[str]
+    ) -> None:
+        """Without `key`, the columns are those of an export."""
+        self._table = table
+        self._key = list(key) or key_columns(table)
+        self._has_default_key = not key
+        self._renames = {_simplified(column): field for column, field in renames.items()}
+        self._ignored = set(map(_simplified, ignored))
+        self._shows_values = not has_secrets(table.value_type)
+
+        if len(self._key) not in (1, len(key_types(table))):
+            raise InvalidUsage(f"--key: a key of {table.name} is {table.key_text}; name one column for each item")
+        self._fields = _field_types(table)
+        self._similar_fields: dict[str, list[str]] = {}
+        for field in self._fields:
+            self._similar_fields.setdefault(_simplified(field), []).append(field)
+
+    def is_known(self, name: str) -> bool:
+        is_key = any(self._is_column_for(key, name) for key in self._key)
+        return is_key or self._field_of(name) is not None or _simplified(name) == VALUE_COLUMN
+
+    def scanned_row(self, item: dict[str, Any]) -> tuple[bytes, bytes] | None:
+        """Returns None unless the object is a row as `table scan` prints it."""
+        if not self._has_default_key:
+            return None
+        if item.keys() in ({"table", "key", "value"}, {"field", "value"}):
+            raise InvalidValue("this is a line of an export, which names its own tables; omit --table")
+        if item.keys() != {"key", "value"} or not self._table.value.reads(item["value"]):
+            return None
+        return at("key", self._table.key.from_json, item["key"]), at(
+            "value", self._table.value.from_json, item["value"]
+        )
+
+    def _renamed(self, name: str) -> str:
+        return self._renames.get(_simplified(name), name)
+
+    def _is_column_for(self, key: str, name: str) -> bool:
+        return _simplified(key) in (_simplified(name), _simplified(self._renamed(name)))
+
+    def _field_of(self, name: str) -> str | None:
+        name = self._renamed(name)
+        similar = self._similar_fields.get(_simplified(name), [])
+        return name if name in self._fields else similar[0] if len(similar) == 1 else None
+
+    def reader(self, names: Sequence[str], cells: CellReaders, *, is_csv: bool) -> ReadRow:
+        """Raises `InvalidValue` unless each of these columns has one meaning."""
+        table, is_export = self._table, self._key == key_columns(self._table)
+
+        def column(position: int, members: list[Member], may_be_absent: bool = False) -> _Column:
+            name = names[position]
+            if not is_csv:
+                return _Column(position, name, cells.for_json(name, members))
+            read = cells.for_csv(name, members, may_be_absent=may_be_absent)
+            return _Column(position, name, (lambda cell: read(without_guard(cell))) if is_export else read)
+
+        key_positions = [self._key_position(key, names) for key in self._key]
+        types = key_types(table) if len(self._key) == len(key_types(table)) else [table.key_type]
+        key = [column(position, members, True) for position, members in zip(key_positions, types)]
+        is_split_key = table.key.is_tuple and len(key) == len(key_types(table))
+
+        used = [number for number, name in enumerate(names) if _simplified(name) not in self._ignored]
+        unnamed = [number for number in used if is_csv and not names[number]]
+        others = [number for number in used if number not in (*unnamed, *key_positions)]
+        if whole := self._is_whole_row([names[number] for number in others]):
+            fields = {VALUE_COLUMN: column(others[0], table.value_type)}
+        else:
+            found = self._fields_in(names, [number for number in used if number not in unnamed], key_positions)
+            fields = {field: column(number, *self._type_of(field)) for field, number in found.items()}
+
+        def read_row(row: Sequence[Any]) -> tuple[bytes, bytes]:
+            for position in unnamed:
+                if row[position]:
+                    raise InvalidValue(f"column {position + 1} has no name; name it in the header, or pass --ignore ''")
+            items = [self._key_item(one, row) for one in key]
+            values = {field: value for field, one in fields.items() if (value := self._cell(one, row)) is not ABSENT}
+            if whole and not values:
+                raise InvalidValue(f"column {names[others[0]]} is empty; fill it in")
+
+            encoded_key = at("key", table.key.from_json, items if is_split_key else items[0])
+            return encoded_key, table.value.from_json(values[VALUE_COLUMN] if whole else values)
+
+        return read_row
+
+    def _key_position(self, key: str, names: Sequence[str]) -> int:
+        found = [number for number, name in enumerate(names) if self._is_column_for(key, name)]
+        if found:
+            return names.index(key) if key in names else found[0]
+        listed = f" of {', '.join(names):.300}" if self._shows_values and names else ""
+        raise InvalidValue(f"it has no column {key} for the key; pass --key with one{listed or ' that it has'}")
+
+    def _is_whole_row(self, names: list[str]) -> bool:
+        """Takes the columns besides the key."""
+        if self._fields or self._entry_type() is not None:
+            return [_simplified(self._renamed(name)) for name in names] == [VALUE_COLUMN] and not self._field_of(
+                names[0]
+            )
+        if len(names) != 1:
+            raise InvalidValue(
+                f"a row of {self._table.name} is one {self._table.value_text}, but there are {len(names)} columns "
+                "besides the key; keep one, and pass --ignore for each other"
+            )
+        return True
+
+    def _entry_type(self) -> list[Member] | None:
+        """If a row is a dict, each column is one of its entries."""
+        for member in self._table.value_type:
+            if member.kind in ("dict", "Json"):
+                return member.items[1] if member.items else [member]
+        return None
+
+    def _type_of(self, field: str) -> tuple[list[Member], bool]:
+        """Returns its type, and whether a row may lack it."""
+        return self._fields.get(field) or (self._entry_type() or [], True)
+
+    def _fields_in(self, names: Sequence[str], positions: list[int], key_positions: list[int]) -> dict[str, int]:
+        found: dict[str, int] = {}
+        for position in positions:
+            name = names[position]
+            field = self._field_of(name)
+            if field is None and position in key_positions:
+                continue
+            if field is None and self._fields:
+                raise InvalidValue(
+                    f"{self._table.name} has no field for the column {name}; {other_names(name, sorted(self._fields.keys() - {UNSET_KEY}))}. Pass "
+                    f"--rename {as_word(name)}=FIELD, or --ignore {as_word(name)} to discard its values"
+                )
+
+            field = field or self._renamed(name)
+            if field in found:
+                raise InvalidValue(
+                    f"the columns {names[found[field]]} and {name} both mean {field}; rename or remove one"
+                )
+            found[field] = position
+        return found
+
+    def _key_item(self, column: _Column, row: Sequence[Any]) -> Any:
+        if (item := self._cell(column, row)) is ABSENT:
+            raise InvalidValue(f"column {column.name} is empty, but it has the key; fill it in")
+        return item
+
+    def _cell(self, column: _Column, row: Sequence[Any]) -> Any:
+        cell = row[column.position]
+        try:
+            return column.read(cell)
+        except InvalidValue as error:
+            shown = f" has {quoted(cell)}" if self._shows_values else ""
+            raise InvalidValue(f"column {column.name}{shown}: {error.describe('').removeprefix(': ')}") from None
+
+
+def _field_types(table: StoredField) -> dict[str, tuple[list[Member], bool]]:
+    """Returns the type of each field of the table's records, and whether a row may lack it."""
+    types: dict[str, list[Member]] = {}
+    always: Counter[str] = Counter()
+    for record in table.records:
+        own = {} if record.tag is None else {record.tag[0]: [Member(type(record.tag[1]).__name__)]}
+        own |= {UNSET_KEY: [Member("list", [[Member("str")]])]} if record.is_model else {}
+        own = {field.name: field.type for field in record.fields} | own
+        for name, members in own.items():
+            types[name] = [*types.get(name, []), *(one for one in members if one not in types.get(name, []))]
+        always.update(field.name for field in record.fields if not field.is_optional)
+
+    for name in types:
+        if always[name] < len(table.records):  # an empty cell must not give another kind of record this field
+            types[name] = [one for one in types[name] if one.kind != NONE or len(table.records) == 1]
+    return {name: (members, always[name] < len(table.records)) for name, members in types.items()}
