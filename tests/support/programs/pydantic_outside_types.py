@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, PositiveInt
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
-from raftify_ffi import Json, Replicated, Table, command
+from raftify_ffi import InvalidArgument, Json, Replicated, Table, command
 from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from support.compat.private_names import hash_of, versions_of
 from support.replicated.replica import Replica
@@ -94,6 +94,12 @@ class Crm(Replicated):
 
 
 def show(replica: Replica, method: Any, *arguments: Any) -> None:
+    try:
+        replica.encode(method, *arguments)
+    except InvalidArgument:  # no log has this call, so a release may improve the text
+        print(method.name, "unsent")
+        return
+
     try:
         print(method.name, "ok", replica.call(method, *arguments))
     except Exception as error:

@@ -20,4 +20,4 @@ def outcomes(variables: dict[str, str]) -> list[str]:
 def test_a_class_without_declared_models_behaves_as_in_the_previous_release() -> None:
     current = outcomes(environment())
     assert current == outcomes(older_environment())
-    assert {line.split()[1] for line in current} >= {"ok", "error"}
+    assert {line.split()[1] for line in current} >= {"ok", "error", "unsent"}
