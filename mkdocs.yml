@@ -73,7 +73,6 @@ nav:
           - reference/limits/models.md
           - reference/limits/datastores.md
           - reference/limits/datastore-releases.md
-          - reference/limits/table-command.md
           - reference/limits/embedding.md
           - reference/limits/versions.md
           - reference/limits/bytes-and-c.md
@@ -96,6 +95,7 @@ nav:
       - reference/errors.md
       - reference/events.md
       - reference/cli.md
+      - reference/table-command.md
       - reference/settings.md
       - reference/metrics.md
       - reference/quota.md

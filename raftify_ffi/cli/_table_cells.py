@@ -1,4 +1,4 @@
-"""Converts between the cells of a CSV file and the JSON form of their type (docs/reference/limits/table-command.md)."""
+"""Converts between the cells of a CSV file and the JSON form of their type (docs/reference/table-command.md)."""
 
 import re
 from collections.abc import Callable

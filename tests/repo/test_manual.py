@@ -9,13 +9,16 @@ DOCS = ROOT / "docs"
 INDEX = DOCS / "index.md"
 INTERNALS_INDEX = DOCS / "internals" / "index.md"
 LIMITS_INDEX = DOCS / "reference" / "limits.md"
-MAX_WORDS_IN_LIMITS = 4_000
 MAX_WORDS = 16_000
 
 
 def numbered_pages() -> list[tuple[int, str]]:
     items = re.findall(r"^(\d+)\. \[.+?\]\((.+?)\)", INDEX.read_text(), re.MULTILINE)
     return [(int(number), page) for number, page in items]
+
+
+def words_in(page: Path) -> int:
+    return len(page.read_text().split())
 
 
 def linked_from(index: Path) -> set[Path]:
@@ -25,9 +28,9 @@ def linked_from(index: Path) -> set[Path]:
 def test_the_index_numbers_twelve_pages_of_at_most_16000_words() -> None:
     assert [number for number, _ in numbered_pages()] == list(range(1, 13))
 
-    words = {page: len((DOCS / page).read_text().split()) for _, page in numbered_pages()}
+    words = {page: words_in(DOCS / page) for _, page in numbered_pages()}
     assert len(words) == 12
-    assert sum(words.values()) <= MAX_WORDS, f"move rare cases to docs/reference/limits/: {words}"
+    assert sum(words.values()) <= MAX_WORDS, f"cut words, or move a topic to a guide: {words}"
 
 
 def test_the_site_numbers_the_same_pages() -> None:
@@ -45,6 +48,7 @@ def test_every_page_is_in_the_index_for_its_readers() -> None:
     assert set(DOCS.rglob("*.md")) - internal - limits - linked_from(INDEX) == {INDEX}
 
 
-def test_each_page_of_the_limits_has_at_most_4000_words() -> None:
-    words = {page.name: len(page.read_text().split()) for page in DOCS.glob("reference/limits/*.md")}
-    assert max(words.values()) <= MAX_WORDS_IN_LIMITS, f"split the longest page: {words}"
+def test_the_limits_are_shorter_than_the_twelve_pages() -> None:
+    manual = sum(words_in(DOCS / page) for _, page in numbered_pages())
+    limits = {page.name: words_in(page) for page in [LIMITS_INDEX, *DOCS.glob("reference/limits/*.md")]}
+    assert sum(limits.values()) < manual, f"remove a hazard, instead of adding a caveat: {limits}"

@@ -1,4 +1,4 @@
-"""Converts between stored values and JSON, by their type and without a loss (docs/reference/limits/table-command.md).
+"""Converts between stored values and JSON, by their type and without a loss (docs/reference/table-command.md).
 
 A value has its ordinary JSON form wherever its type makes that unambiguous. In a union, a value that would be read as
 another member is wrapped in an object that names its own, such as `{"$float": "NaN"}` for `float | str`.
