@@ -41,7 +41,7 @@ def check_directory(directory: Path, kind: str) -> None:
     )
     if KIT_STORE not in (found, kind) and found.startswith(CLASS_PREFIX) and kind.startswith(CLASS_PREFIX):
         old, new = found.removeprefix(CLASS_PREFIX), kind.removeprefix(CLASS_PREFIX)
-        text += f". If you renamed the class, keep its name in the log: `class {new}(Replicated, name={old!r})`"
+        text += f". If you renamed the class, keep its name in the log: `class {new}(…, name={old!r})`"
     raise WrongDirectory(text, path=str(directory))
 
 

@@ -163,7 +163,7 @@ class _Comparison:
         old = self._old
         new = self._new
         if old.name != new.name:
-            advice = f"if you renamed it, keep its name in the log: `class {new.name}(Replicated, name={old.name!r})`"
+            advice = f"if you renamed it, keep its name in the log: `class {new.name}(…, name={old.name!r})`"
             yield Change(f"the class is {new.name!r}, but was {old.name!r}", advice)
             return
 

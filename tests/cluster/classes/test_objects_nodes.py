@@ -295,7 +295,7 @@ async def test_a_class_with_other_commands_stops_and_names_the_difference(tmp_pa
             with pytest.raises(MachineFailed, match=said):
                 await node.run()
                 await node.wait()
-        with pytest.raises(WrongDirectory, match=r"log_dir.*`class Other\(Replicated, name='Accounts'\)`"):
+        with pytest.raises(WrongDirectory, match=r"log_dir.*`class Other\(…, name='Accounts'\)`"):
             await Raft.build(1, addr, type("Other", (Accounts,), {})(), config).run()
         if not snapshot:
             async with Raft.build(1, addr, Accounts(), config) as raft:

@@ -182,5 +182,5 @@ def test_an_old_log_entry_still_deletes_a_part_of_length_zero() -> None:
 
 
 def test_the_error_for_a_renamed_class_shows_how_to_keep_its_name() -> None:
-    with pytest.raises(WrongDirectory, match=r"`class Customer\(Replicated, name='Market'\)`"):
+    with pytest.raises(WrongDirectory, match=r"`class Customer\(…, name='Market'\)`"):
         DeterministicMachine(Customer()).restore(DeterministicMachine(Market()).bootstrap.entry)
