@@ -21,6 +21,7 @@ nav:
       - 12. Guarantees: guarantees.md
   - Add-ons:
       - Change stored data:
+          - guides/changing-fields.md
           - guides/datastore-migrations.md
       - Deterministic state machines:
           - guides/deterministic-classes.md

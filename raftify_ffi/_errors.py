@@ -289,6 +289,10 @@ class Refused(ApplyError):
             copy = _as_subclass(copy, self._line)
         return copy.of_the_library()
 
+    def _as_class(self, kind: type[Refused]) -> Refused:
+        """Returns a copy that has another class."""
+        return _unpickle(kind, self.message, vars(self))
+
     def _include_subclass(self) -> None:
         """Adds the subclass and its attributes to the text that is sent."""
         if type(self) is Refused:

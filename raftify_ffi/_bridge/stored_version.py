@@ -68,7 +68,8 @@ def version_settings(store: Store, directory: str) -> dict[str, object]:
         if migrations and _is_activating_alone(directory):
             hashes = tuple((version, "" if version in migrations else hash) for version, hash in hashes)
         settings["versions"] = ",".join(_announced(facts, stored, *one) for one in hashes)
-        settings["activate_versions"] = is_automatic
+        needs_rehearsal = any(version > active for version in facts.rehearsed_versions)
+        settings["activate_versions"] = is_automatic and not needs_rehearsal
         is_pending = stored.number is not None and stored.number < newest
         if is_automatic and is_pending:
             settings["activate_format"] = True  # otherwise the version could get ahead of its format

@@ -18,12 +18,15 @@ from .._model.status import LibraryFormat
 from .._model.watch import Plain
 from .caller import Caller
 from .routes import call_prefix
+lazy from .rehearsal_calls import rehearse
 
 _POLL_INTERVAL_S: Final = 0.05
 
 
-async def check_activation(caller: Caller, version: int, timeout: Timeout, default: float) -> Timeout:
-    """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout."""
+async def check_activation(caller: Caller, version: int, timeout: Timeout, default: float, *, force: bool) -> Timeout:
+    """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout, of which a rehearsal
+    takes nothing. `force` skips that rehearsal.
+    """
     begun = time.monotonic()
     limit = seconds(timeout, default)
     status = await caller.cluster_status(limit)
@@ -38,6 +41,10 @@ async def check_activation(caller: Caller, version: int, timeout: Timeout, defau
 
     if description is not None and version == description.version + 1:
         obstacle = description.obstacle or await _wait_for_zones(caller, description, status.format, limit, begun)
+        if description.is_rehearsed and not (obstacle or force):
+            rehearsal_begun = time.monotonic()
+            obstacle = (await rehearse(caller, version, None, limit)).obstacle
+            begun += time.monotonic() - rehearsal_begun
         if obstacle:
             raise ApplyError(
                 f"version {description.version} stays active, and nothing was changed: {obstacle}", committed=False

@@ -16,6 +16,7 @@ import msgspec
 
 from .._bridge.proposals import Outbox
 from .._classes.definition.methods import Method, Query
+from .._classes.versions.copied_refusals import as_newest_refusal
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
@@ -27,7 +28,7 @@ from .._model.watch import Question, Watch, answer_to
 from .._model.wrong_cluster import check_cluster_kind, unreadable_result
 from .batcher import AbandonedBatches
 from .call_marks import LATEST
-from .calls import Path
+from .calls import Path, owner_of
 from .routes import Route, Routes
 from .zone_support import ZoneSupport
 
@@ -240,6 +241,9 @@ class Caller(ABC):
                     raise plain_copy(quota_error) from None
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
+                    # The text of a deterministic class's refusal is its logged outcome, so only the caller can do this.
+                    if (own := as_newest_refusal(refusal, owner_of(method))) is not refusal:
+                        raise own from None
                     raise
             left = self._left(timeout, begun)
 

@@ -351,7 +351,7 @@ class RaftServiceClient:
         refuse_inside_store("set_version()")
         number = checked("version", "count", version)
         timeout = await check_activation(
-            self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S)
+            self._caller, number, timeout, max(self._caller.default_timeout, _CHANGE_TIMEOUT_S), force=force
         )
         request = NativeClient.force_machine_version if force else NativeClient.set_machine_version
         with advice_for_failed_upgrade(number):

@@ -4,18 +4,21 @@ import asyncio
 import weakref
 from collections.abc import Awaitable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from .._bridge.proposals import Outbox
 from .._calls.call_marks import LATEST
-from .._errors import Closed, ConnectionFailed, Forked, InvalidArgument, RaftTimeout
+from .._errors import Closed, ConnectionFailed, Forked, InvalidArgument, RaftTimeout, Refused
 from .._ffi.client import ClientRequest, NativeClient
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds, span
+from .._model.credentials import Credentials
 from .._model.reentrancy import inside_store, refuse_inside_store
 from .._model.status import Status
 from .._model.url import ClusterUrl
 from .connection import Connection
+from .other_members import OtherMembers, needs_other_release
 from .remote_caller import RemoteCaller
 from .repeat import Repeat, Schedule
 
@@ -41,6 +44,7 @@ class ClientCaller(RemoteCaller):
         self._timeout = url.timeout or _DEFAULT_TIMEOUT_S
         self._connection: Connection | None = None
         self._close_was_called = False
+        self._others = OtherMembers(partial(_caller_at, self.credentials, self.is_stale))
 
     @property
     def default_timeout(self) -> float:
@@ -72,6 +76,7 @@ class ClientCaller(RemoteCaller):
             return
         connection.bridge.check()
         await connection.close()
+        await self._others.close()
 
     async def _checked_connection(self) -> Connection:
         """Returns the connection for a call, or raises if the call is not possible."""
@@ -129,6 +134,11 @@ class ClientCaller(RemoteCaller):
             return self._ask_once(query, timeout, self.is_stale)
         return self.request("query()", NativeClient.query, timeout, query, known)
 
+    async def _ask_others(
+        self, refusal: Refused, query: bytes, known: Answer | None, limit: float | None
+    ) -> Answer | None:
+        return await self._others.ask(self, query, known, limit) if needs_other_release(refusal) else None
+
     async def ask_stale(self, query: bytes, timeout: Timeout) -> bytes:
         return (await self._ask_once(query, timeout, True)).data
 
@@ -174,3 +184,7 @@ class ClientCaller(RemoteCaller):
                     f"({', '.join(self.addrs)}), so add more addresses if any member will do",
                 )
             raise
+
+
+def _caller_at(credentials: Credentials, is_stale: bool, addr: str) -> ClientCaller:
+    return ClientCaller(ClusterUrl((addr,), credentials, is_stale=is_stale), False)

@@ -63,16 +63,36 @@ class RemoteCaller(Caller):
         path: Path | None,
     ) -> T:
         question: Question[T] = question_of(method, arguments, named, self.versions, path)
+        begun = time.monotonic()
         try:
-            answer = await answer_to(self._ask_in_format, question, None, self.limit(timeout))
+            answer = await answer_to(self.ask_in_format, question, None, self.limit(timeout))
         except RaftTimeout as error:
             raise late_query(error, method) from None
+        except Refused as refusal:
+            if (other := await self._ask_others(refusal, question.write(), None, self._left(timeout, begun))) is None:
+                raise
+            answer = other
         return question.read(answer.data)
 
     def watch[T](self, question: Question[T]) -> Watch[T]:
-        return Watch(self._ask_in_format, question, self.default_timeout)
+        return Watch(self._ask_any_member, question, self.default_timeout)
 
-    def _ask_in_format(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
+    async def _ask_any_member(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+        begun = time.monotonic()
+        try:
+            return await self.ask_in_format(query, known, timeout)
+        except Refused as refusal:
+            if (answer := await self._ask_others(refusal, query, known, self._left(timeout, begun))) is None:
+                raise
+            return answer
+
+    async def _ask_others(
+        self, refusal: Refused, query: bytes, known: Answer | None, limit: float | None
+    ) -> Answer | None:
+        """Returns the answer of a member with another release, if the refusal calls for one, and there is one."""
+        return None
+
+    def ask_in_format(self, query: bytes, known: Answer | None, timeout: Timeout) -> Awaitable[Answer]:
         if self._zones.concerns(query):
             return self._ask_adapted(query, known, timeout)
         return self.ask(query, known, timeout)

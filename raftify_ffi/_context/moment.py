@@ -155,6 +155,8 @@ class _Running(threading.local):
     before_alarm: Callable[[Any], None] | None = None
     #: The changes of the running transaction, if the class is atomic (`_tables/changes.py`).
     changes: Any = None
+    #: In another release's call, this gets the stored records that it decodes (`_datastore/rows/used_records.py`).
+    used_records: Any = None
 
 
 RUNNING: Final = _Running()

@@ -364,7 +364,10 @@ class DatastoreMachine(Machine, Prepare):
 
     def report_contents(self) -> None:
         if self._binding is not None:
-            self.node_host.report_duplicates(duplicates_notice(self._binding.contents, self.interface.layout))
+            self.node_host.report_duplicates(self.duplicates())
+
+    def duplicates(self) -> str:
+        return "" if self._binding is None else duplicates_notice(self._binding.contents, self.interface.layout)
 
     # ---- migrations --------------------------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ from .._classes.definition.signature import Signature, analyze_type_of, other_re
 from .._classes.definition.upgrades import carry_over_of, has_upgrade
 from .._classes.versions.history import refused
 from .._errors import InvalidArgument, Refused
+from .._model.isolation import Ended
 from .._tables.field import TableType
 from .._tables.index_markers import Index
 from .._tables.typed import Table
@@ -31,6 +32,7 @@ from .releases.retired import check_retired
 from .releases.traced_changes import TracedChanges
 from .rows.row_type import RowType, field_types
 from .state.schema import schema_of
+lazy from .calls.other_call import OtherCall
 
 
 class DatastoreRules(ClassRules):
@@ -143,6 +145,10 @@ class DatastoreRules(ClassRules):
 
     def unknown_query(self, class_name: str, name: str, available: str) -> Refused:
         return other_release(f"{class_name}.{name}", f"has no such query (it has: {available})")
+
+    def answer_other_caller(self, signature: Signature, state: Any, arguments: Any, ended: Ended) -> bytes:
+        call = OtherCall(signature, arguments)
+        return call.finish_query(call.run(state, ended))
 
     def check_early_call(self, error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
         """The types from before a migration may reject valid arguments, until the activation."""

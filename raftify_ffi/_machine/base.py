@@ -6,6 +6,7 @@ entries are applied, and how the state is stored.
 """
 
 import asyncio
+import hashlib
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import Any, Self
@@ -221,6 +222,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def report_contents(self) -> None:
         """Passes the host what the status shows about the state. Called soon after that has changed."""
 
+    def duplicates(self) -> str:
+        """Describes the rows that break a unique index, or returns `""`."""
+        return ""
+
     def room(self) -> int | None:
         return self.limits.room()
 
@@ -239,6 +244,16 @@ class Machine(Store, Digests, Quota, ShareOwner):
         digest = await self._digests.digest(cursor)
         self.node_host.replay_checks.record_digest(cursor, digest)
         return digest
+
+    async def whole_digest(self) -> bytes:
+        """Hashes all slices. The state must not change meanwhile."""
+        hasher, cursor = hashlib.sha256(), b""
+        while True:
+            digest = await self.digest(cursor)
+            for part in digest.parts or ():
+                hasher.update(part.hash)
+            if not (cursor := digest.next):
+                return hasher.digest()
 
     # ---- commands ----------------------------------------------------------------------------------------------------
 

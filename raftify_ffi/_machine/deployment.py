@@ -10,6 +10,8 @@ class Deployment(msgspec.Struct):
     changes: list[str] = []
     #: Why the release must not be deployed. A text may have several lines.
     problems: list[str] = []
+    #: The enum members, `Literal` values and None that it has removed. Only the data shows whether a row has one.
+    removed_values: list[str] = []
     #: The version that must be activated after the restart, or 0.
     activation: int = 0
     #: How many rows were decoded, or None without data.
@@ -17,4 +19,6 @@ class Deployment(msgspec.Struct):
     #: How many rows and other values could not be decoded, and the errors of the first ones.
     unreadable: int = 0
     unreadable_examples: list[str] = []
+    #: Describes the rows that break a unique index.
+    duplicates: str = ""
     warnings: list[str] = []

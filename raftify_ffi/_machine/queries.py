@@ -22,8 +22,9 @@ from .._classes.definition.description import (
 from .._classes.definition.interface import LIBRARY, Interface
 from .._classes.definition.methods import Query
 from .._classes.definition.part_paths import PartMethod
-from .._classes.definition.signature import Signature, wrong_call
+from .._classes.definition.signature import OtherCaller, Signature, wrong_call
 from .._classes.definition.state_id import result_prefix, unwrap_query
+from .._classes.versions.copied_refusals import as_newest_refusal
 from .._classes.versions.history import refused
 from .._context.moment import RUNNING
 from .._errors import ApplyError, Refused, apply_error
@@ -49,13 +50,23 @@ def _run_query(
     try:
         if len(arguments) >= machine.judged_command_size:
             reservation.grow_to(f"one call to {signature.where}", query_memory(arguments, machine.work.limit))
-        if source is not machine:  # a query cannot change a frozen state, but the last one may have cached a value
-            source.forget_strays()
-            return signature.run(source.state, arguments, ended)
-        answer = signature.ask(source.state, arguments, ended)
+        answer: bytes | None
+        try:
+            if source is not machine:  # a query cannot change a frozen state, but the last one may have cached a value
+                source.forget_strays()
+                return signature.run(source.state, arguments, ended)
+            answer = signature.ask(source.state, arguments, ended)
+        except OtherCaller:
+            answer = None
+        if answer is None:
+            assert isinstance(signature, Signature)  # a datastore has no parts
+            answer = rules_of(source.interface.cls).answer_other_caller(signature, source.state, arguments, ended)
     except Refused as error:
-        error._include_subclass()
-        raise
+        refusal = as_newest_refusal(error, machine.interfaces[max(machine.interfaces)].cls)
+        refusal._include_subclass()
+        if refusal is error:
+            raise
+        raise refusal from None
     finally:
         RUNNING.asks, RUNNING.reservation = False, None
         if reservation.held:
@@ -130,6 +141,7 @@ def _description(machine: MachineView, path: bytes) -> Description:
     description.obstacle = machine.activation.obstacle_to_next_version()
     description.zone_format = machine.activation.zone_format_of_next_version()
     description.replaces_times = machine.activation.next_version_replaces_times()
+    description.is_rehearsed = machine.activation.is_next_version_rehearsed()
     active = {method.name for method in description.methods}
     for version in range(description.version + 1, max(machine.interfaces) + 1):
         with suppress(Refused):  # that version lacks the part

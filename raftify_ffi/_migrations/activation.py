@@ -96,6 +96,9 @@ class Activation:
             return obstacle
         return machine.node_host.code_checks.obstacle_to(version)
 
+    def is_next_version_rehearsed(self) -> bool:
+        return self._machine.interface.version + 1 in self._machine.facts.rehearsed_versions
+
     def zone_format_of_next_version(self) -> int:
         """Returns the library format without which the next activation could lose time zones, or 0."""
         old = self._machine.interface

@@ -182,6 +182,8 @@ class StoreFacts:
     obstacles: Mapping[int, str] = field(default_factory=dict)
     #: Whether the next version is activated as soon as every member supports it.
     activates_versions: bool = False
+    #: The versions whose activation the members rehearse first. The engine must not activate them by itself.
+    rehearsed_versions: frozenset[int] = frozenset()
 
     #: The newest library format that the store wants activated, if that is older than `Store.format`.
     requested_format: int | None = None

@@ -132,7 +132,7 @@ class NodeCaller(Caller):
         """Returns whether the cluster has no state, and gets one only when a newer version is active."""
         return False
 
-    async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
+    async def check_activation(self, version: int, timeout: Timeout, default: float, *, force: bool) -> Timeout:
         """Raises `ApplyError` if the activation is known to go wrong. Returns the remaining timeout."""
         return timeout
 

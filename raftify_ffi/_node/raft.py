@@ -865,7 +865,8 @@ class Raft[S]:
         A store's versions come from its `Replicated` class, or its `applies_versions`. Returns once this node's
         store has switched to the new version. You cannot go back to an earlier one.
 
-        No version is activated while the members' states differ, unless you pass `force=True`.
+        No version is activated while the members' states differ. The members first rehearse a datastore's migration on
+        copies of the state, which does not count towards the deadline. `force=True` skips both checks.
 
         Raises:
             MembershipError: A member is unavailable or does not support the version, or the states differ. The

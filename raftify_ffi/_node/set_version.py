@@ -17,7 +17,7 @@ async def set_version(caller: NodeCaller, store: Store, version: int, timeout: T
     if _may_precede_format(store.facts, version):
         timeout = await _wait_for_format(caller, version, store.format, seconds(timeout, default))
 
-    timeout = await caller.check_activation(version, timeout, default)
+    timeout = await caller.check_activation(version, timeout, default, force=force)
 
     request = NativeNode.force_machine_version if force else NativeNode.set_machine_version
     with advice_for_failed_upgrade(version):

@@ -51,7 +51,9 @@ def report_deployment(compared: Deployment | None, found: Rehearsal | None, outp
     assert deployment is not None
     problems = deployment.problems or ([] if compared is None else compared.problems)
     has_replay_failed = found is not None and bool(found.difference or found.not_upgraded)
-    is_deployable = not (problems or deployment.unreadable or has_replay_failed)
+    is_deployable = not (
+        problems or deployment.removed_values or deployment.unreadable or deployment.duplicates or has_replay_failed
+    )
 
     for warning in deployment.warnings:
         _render.line(f"warning: {warning}", err=True)
@@ -61,10 +63,12 @@ def report_deployment(compared: Deployment | None, found: Rehearsal | None, outp
             "restart_is_enough": is_deployable and not deployment.activation,
             "changes": deployment.changes,
             "problems": problems,
+            "removed_values": deployment.removed_values,
             "version_to_activate": deployment.activation or None,
             "rows": deployment.rows,
             "unreadable": deployment.unreadable,
             "unreadable_examples": deployment.unreadable_examples,
+            "duplicates": deployment.duplicates or None,
         }
         _render.print_json(told if found is None else replay_as_json(found) | told)
     else:
@@ -76,11 +80,18 @@ def report_deployment(compared: Deployment | None, found: Rehearsal | None, outp
         _render.line(line, err=True)
     if problems:
         raise CliError("a restart is not enough: nodes would not start or migrate with this release")
+    if deployment.removed_values:
+        raise CliError(
+            f"calls would fail at every row that still has a removed value: {'; '.join(deployment.removed_values)}. Keep "
+            "the value, or replace it in every row, and then rehearse with a backup or a node's directory"
+        )
     if deployment.unreadable:
         raise CliError(
             f"this release cannot decode {deployment.unreadable:,} of the stored values, so calls that read them would "
             f"fail. The first is {deployment.unreadable_examples[0]}"
         )
+    if deployment.duplicates:
+        raise CliError(f"looking up a duplicate value would fail: {deployment.duplicates}")
     if found is not None:
         check_replay(found)
 

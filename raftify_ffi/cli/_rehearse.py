@@ -36,7 +36,8 @@ def rehearse(
     state.
 
     For a datastore, say whether a restart is enough. The exit code is 1 if the release lacks a migration that it needs.
-    With DIR, also decode every row; the exit code is 1 if one cannot be decoded. DIR may also be a backup.
+    Without DIR, it is also 1 if the release removes a value that rows may have. With DIR, decode every row instead; the exit
+    code is 1 if one cannot be decoded, or breaks a unique index. DIR may also be a backup.
 
     Warnings go to stderr, and do not change the exit code. They name the mistakes that a node would warn about in the
     replayed commands and the activation.

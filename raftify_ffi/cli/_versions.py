@@ -90,13 +90,14 @@ def version_show(addr: str, timeout: float, output: str | None) -> None:
 @version.command("set", short_help="Activate the next version.")
 @_options.any_node
 @click.argument("number", type=click.IntRange(min=1), metavar="VERSION")
-@click.option("--force", is_flag=True, help="Activate it even if the members' states differ.")
+@click.option("--force", is_flag=True, help="Activate it even if the members' states differ, and without a rehearsal.")
 @_options.changes
 def version_set(addr: str, number: int, force: bool, timeout: float, output: str) -> None:
     """Activate VERSION of the cluster's state machine, on all members at the same log entry.
 
     Every member must run an application that supports it, and their states must not differ. Activation
-    cannot be undone. While the nodes convert their state, this shows their progress, and waits beyond --timeout.
+    cannot be undone, so the members first rehearse a datastore's migration on copies of the state, and refuse it if
+    their results could differ. While the nodes convert their state, this shows their progress, and waits beyond --timeout.
     """
 
     def activate(client: RaftServiceClient) -> Awaitable[None]:

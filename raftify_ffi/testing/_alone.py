@@ -1,6 +1,5 @@
 """Drives a state machine without a node, passing it commands and snapshots as a node would."""
 
-import hashlib
 import inspect
 from collections.abc import Iterable
 from typing import Any
@@ -19,6 +18,7 @@ from .._model.store import Applied, placed
 from .._new_machine import new_machine
 from .._values.codec.zones import decode_with_zones
 from ._states import State, snapshot_of, state_of_object
+lazy from .._datastore.releases.rehearsal import rehearse_upgrade
 
 
 class Alone:
@@ -79,15 +79,7 @@ class Alone:
     async def digest(self) -> bytes:
         """Hashes the state of a `Replicated` object as nodes do when they compare theirs (S25)."""
         assert self.machine is not None
-        hasher = hashlib.sha256()
-        cursor = b""
-        while True:
-            digest = await self.machine.digest(cursor)
-            for part in digest.parts or ():
-                hasher.update(part.hash)
-            cursor = digest.next
-            if not cursor:
-                return hasher.digest()
+        return await self.machine.whole_digest()
 
     async def snapshot(self) -> bytes:
         return await snapshot_of(self.store)
@@ -119,9 +111,13 @@ class Alone:
         for version, obstacle in self.machine.facts.obstacles.items():
             if version > self.machine.interface.version:
                 return obstacle
+
+        newest = max(self.machine.interfaces)
+        if self.machine.interface.version < newest and newest in self.machine.facts.rehearsed_versions:
+            obstacle, failure = await rehearse_upgrade(self.machine, newest, self.machine.format)
+            return obstacle or ("" if failure is None else text_of(failure))
         try:
-            index = self.machine.state.raft.index + 1
-            await self.machine.upgrade(max(self.machine.interfaces), index, self.machine.format)
+            await self.machine.upgrade(newest, self.machine.state.raft.index + 1, self.machine.format)
         except Exception as error:
             return text_of(error)
         return ""

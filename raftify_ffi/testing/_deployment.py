@@ -27,6 +27,8 @@ def compare_releases(new: Described, old: Described, active: int) -> Deployment 
             continue
         if found.activation and one.loses_data:
             found.problems.append(f"{one.text}; the `before=` class must declare it, or the migration would lose data")
+        elif one.removes_value:
+            found.removed_values.append(one.text)
         else:
             found.changes.append(one.text)
 

@@ -19,6 +19,7 @@ from .._checks.releases.comparison import Comparison
 from .._checks.releases.policy import Policy, Verdict
 from .._checks.releases.release import Release
 from .._classes.versions.differences import Change
+from .._datastore.releases.rehearsal import DIFFERENT_STATES
 from .._machine.deployment import Deployment
 from ._deployment import compare_releases
 from ._describe import Describe, Described
@@ -235,6 +236,8 @@ def _compare(recording: Recording, pairs: list[_Pair], states_at: list[int]) -> 
         process.ask(replace(request, checks_deployment=process is pairs[0].one))
     runs = {process: process.answer(Replayed) for process in processes}
     mine = runs[pairs[0].one]
+    if mine.migrated_digest != runs[pairs[0].other].migrated_digest and mine.migrated_digest:
+        mine.not_upgraded = mine.not_upgraded or DIFFERENT_STATES
     if mine.deployment is not None and mine.deployment.problems:
         pairs = []
 

@@ -62,6 +62,8 @@ class Replayed(msgspec.Struct):
     #: What that activation took, and the most bytes of memory that the process used in it.
     activation_seconds: float | None = None
     activation_peak_memory: int | None = None
+    #: The digest of the state after a datastore's migration.
+    migrated_digest: bytes = b""
     #: What a node would log about mistakes in the class, during the replay and at a snapshot after it.
     warnings: list[str] = []
     deployment: Deployment | None = None
@@ -100,6 +102,8 @@ async def replay_log(factory: Callable[[], Any], request: ReplayLog) -> Replayed
         would_start = done.deployment is None or not done.deployment.problems
         if request.until == request.recording.count and not request.details and would_start:
             await _activate(alone, done)
+        if done.deployment is not None:
+            done.deployment.duplicates = alone.machine.duplicates()
 
     done.warnings = alone.warnings() + observer.crashes.warnings()
     return done
@@ -112,6 +116,8 @@ async def _activate(alone: Alone, done: Replayed) -> None:
     if done.newest > done.version:
         done.activation_seconds = time.monotonic() - begun
         done.activation_peak_memory = peak_memory()
+        if alone.machine is not None and done.newest in alone.machine.facts.rehearsed_versions:
+            done.migrated_digest = await alone.digest()
 
 
 class _Observer:

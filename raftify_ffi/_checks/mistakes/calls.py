@@ -29,7 +29,17 @@ _MAX_OBSERVED_CALLS: Final = 1_000_000
 _LIBRARY: Final = __name__.partition(".")[0]
 #: Calls within these packages serve logs, metrics, traces or an import, and do not reach the state.
 _HARMLESS_PACKAGES: Final = frozenset(
-    ("logging", "loguru", "structlog", "opentelemetry", "prometheus_client", "sentry_sdk", "statsd", "importlib")
+    (
+        "logging",
+        "loguru",
+        "structlog",
+        "opentelemetry",
+        "prometheus_client",
+        "sentry_sdk",
+        "statsd",
+        "tqdm",
+        "importlib",
+    )
 )
 _ADVICE_BY_MODULE: Final = frozendict(uuid=Advice.ID, secrets=Advice.SECRET)
 _DEPLOYING: Final = (
@@ -182,7 +192,7 @@ def _is_factory_silenced(call: ObservedCall) -> bool:
     """Returns whether the call comes from the default factory of a field that has the comment."""
     running = [call.function, *(caller.code for caller in call.callers)]
     for cls in filter(None, (caller.called_class for caller in call.callers)):
-        for name, factory in _default_factories(cls).items():
+        for name, factory in default_factories(cls).items():
             function = getattr(factory, "func", factory)  # it may be a `partial`
             is_running = factory in running or getattr(inspect.unwrap(function), "__code__", function) in running
             if (is_running or inspect.isclass(factory)) and is_field_silenced(Check.CALL, cls, name):
@@ -190,7 +200,7 @@ def _is_factory_silenced(call: ObservedCall) -> bool:
     return False
 
 
-def _default_factories(cls: Any) -> dict[str, Any]:
+def default_factories(cls: Any) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     if is_model(cls):
         fields = cls.model_fields

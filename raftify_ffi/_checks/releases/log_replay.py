@@ -1,6 +1,7 @@
 """Replays a recorded log on a store that has no node. A node's dry run and `rehearse` both use this loop."""
 
 import heapq
+import sys
 from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass
 
@@ -70,11 +71,13 @@ class LogReplay:
         if self._recording.snapshot >= 0:
             await restore_snapshot(self._store, self._recording.state())
 
-    async def apply_entries(self) -> AsyncGenerator[ReplayedEntry]:
-        """Yields after each command and each activation. Raises `UnsupportedEntry`."""
+    async def apply_entries(self, until: int = sys.maxsize) -> AsyncGenerator[ReplayedEntry]:
+        """Yields after each command and each activation, up to this index. Raises `UnsupportedEntry`."""
         entries: Iterable[_Entry] = heapq.merge(self._recording.changes, self._recording.entries(), key=_index_of)
         for entry in entries:
             index = _index_of(entry)
+            if index > until:
+                return
             if isinstance(entry, Activation):
                 self._version = entry.number
             if obstacle := self.obstacle_at(index):

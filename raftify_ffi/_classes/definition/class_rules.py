@@ -6,6 +6,7 @@ import inspect
 from typing import Any, ClassVar
 
 from ..._errors import InvalidArgument, Refused
+from ..._model.isolation import Ended
 from ..._tables.changes import Changes
 from ..._tables.field import TableType
 from ..._tables.index_markers import Index
@@ -154,6 +155,10 @@ class ClassRules:
 
     def unknown_query(self, class_name: str, name: str, available: str) -> Refused:
         return wrong_call(f"{class_name} has no query {name!r} on this node; available queries: {available}")
+
+    def answer_other_caller(self, signature: Signature, state: Any, arguments: Any, ended: Ended) -> bytes:
+        """Runs a query that has raised `OtherCaller`."""
+        raise NotImplementedError
 
     def check_early_call(self, error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
         """Called when an older version has rejected a call's arguments. Raises `Refused` if the caller is not to blame."""

@@ -73,6 +73,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     zone_format: int = 0
     #: Whether it removes a field with times, or turns it into a table. Only then does an older member prevent it.
     replaces_times: bool = False
+    #: Whether it is a datastore's migration, which the nodes rehearse on request.
+    is_rehearsed: bool = msgspec.field(name="rehearsed", default=False)
     #: Whether the nodes fill in the arguments and fields that a call omits (`ClassRules.converts_calls`).
     converts_calls: bool = msgspec.field(name="datastore", default=False)
 

@@ -55,6 +55,10 @@ class ArgumentsOutOfMemory(MemoryError):
         self.signature = signature
 
 
+class OtherCaller(Exception):
+    """The method has not run, because its caller may have another release. Only a datastore's signatures raise this."""
+
+
 @dataclasses.dataclass(frozen=True, slots=True, eq=False, repr=False)
 class Signature:
     """An immutable signature. `declare` builds that of the newest version, and `at` derives the others from it."""

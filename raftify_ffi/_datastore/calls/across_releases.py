@@ -1,6 +1,7 @@
 """Lets a caller and a node with different releases of a datastore call each other (S54, datastores).
 
-A call or a result that has exactly the reader's types takes the ordinary decoder. Any other is converted first.
+A call or a result that has exactly the reader's types takes the ordinary decoder. Any other is converted first. If the
+caller's note is not the node's own, `other_call.py` runs the call.
 """
 
 import dataclasses
@@ -15,27 +16,28 @@ from msgspec import Raw, msgpack
 
 from ..._classes.definition.methods import Command, Method
 from ..._classes.definition.replicated import layout_of
-from ..._classes.definition.signature import Signature, other_release
+from ..._classes.definition.signature import OtherCaller, Signature, other_release
 from ..._classes.definition.zoned_calls import marked, unmarked
 from ..._errors import OTHER_RELEASE, RaftError, Refused, ResultLost
 from ..._model.call_format import NOTE_KEY, map_header
 from ..._values.codec.row_codec import unconstrained_decoder
 from ..._values.types.type_info import all_types, constraints
 from ..rows.encoders import DatastoreResultEncoder
-from .call_conversion import ArgumentConversion, Mismatch, ResultConversion
+from .call_conversion import ArgumentConversion, KeptValues, Mismatch, ResultConversion
 from .call_notes import CallerNote, note_of
-from .call_shapes import RESULT_PLACE, Shape, shape_of, shape_of_arguments
+from .call_shapes import RESULT_PLACE, shape_of, shape_of_arguments
 
 _DECODING_ERRORS: Final = (ValueError, msgspec.MsgspecError)
 _encode: Final = msgpack.Encoder().encode
 _read_map: Final = msgpack.Decoder(dict[str, Raw]).decode
 _read_note: Final = msgpack.Decoder(CallerNote).decode
+_NO_NOTE: Final = _encode(CallerNote())
 
 
 def across_releases(signature: Signature, method: Method[Any, Any, Any]) -> Signature:
     """Returns a signature that accepts the calls and results of other releases."""
     result = _Result(signature, method)
-    arguments = _Arguments(signature, result.shape)
+    arguments = NotedArguments(signature, result, method)
     return dataclasses.replace(
         signature,
         _arguments=arguments,
@@ -45,18 +47,21 @@ def across_releases(signature: Signature, method: Method[Any, Any, Any]) -> Sign
     )
 
 
-class _Arguments:
+class NotedArguments:
     """Wraps an `ArgumentCodec`. The caller's note is the first entry in the map of arguments."""
 
-    def __init__(self, signature: Signature, result: Shape) -> None:
+    def __init__(self, signature: Signature, result: _Result, method: Method[Any, Any, Any]) -> None:
+        assert method.owner is not None
         self._where = signature.where
+        self._retired: frozenset[str] = method.owner.__raftify_retired__
+        self.result = result
         self._exact = signature._arguments
         self.keyword_only = self._exact.keyword_only
         self.is_ambiguous = True
         self._has_times = any(kind.times for kind in signature.kinds.values())
 
         self._shape = shape_of_arguments(signature)
-        self._note = note_of(self._shape, result)
+        self._note = note_of(self._shape, result.shape, self._retired)
         self.note = _encode(self._note)
         self._sends_note = self._note != CallerNote()
         #: How the encoded arguments begin, without the note and with it.
@@ -74,31 +79,59 @@ class _Arguments:
         return self._noted_header + data[len(self._header) :]
 
     def peek(self, data: Raw) -> tuple[Any, ...]:
-        return self._exact.peek(Raw(self._without_own_note(data)))
+        return self._exact.peek(Raw(self._without_own_note(data) or memoryview(data)))
 
     def read(self, data: bytes | memoryview | Raw, state: object, may_have_zones: bool = False) -> tuple[Any, ...]:
-        if not self._hides_unknown_values:
+        """Raises `OtherCaller` if the caller's release may have other fields or arguments."""
+        own = self._without_own_note(data) if self._sends_note else data
+        if own is not None and not self._hides_unknown_values:
             try:
-                own = self._without_own_note(data) if self._sends_note else data
                 return self._exact.read(own, state, may_have_zones)
             except _DECODING_ERRORS:
                 pass  # also for the note of another release
-        return self._exact.read(self._converted(data), state, True)  # the node's own defaults may have zones
 
-    def _without_own_note(self, data: bytes | memoryview | Raw) -> bytes | memoryview:
-        view, end = memoryview(data), len(self._noted_header)
-        return self._header + view[end:] if bytes(view[:end]) == self._noted_header else view
-
-    def _converted(self, data: bytes | memoryview | Raw) -> bytes:
         given = _read_map(data)
-        note = _read_note(given.pop(NOTE_KEY)) if NOTE_KEY in given else CallerNote()
+        if bytes(given.pop(NOTE_KEY, _NO_NOTE)) != self.note:
+            raise OtherCaller
+        return self.read_converted(self.convert(given, self.conversion(self._note)), state)
+
+    def _without_own_note(self, data: bytes | memoryview | Raw) -> bytes | None:
+        view, end = memoryview(data), len(self._noted_header)
+        return self._header + view[end:] if bytes(view[:end]) == self._noted_header else None
+
+    # ---- the steps for another release's call ------------------------------------------------------------------------
+
+    def split(self, data: bytes | memoryview | Raw) -> tuple[CallerNote, dict[str, Raw]]:
+        """Returns the caller's note and the arguments. Raises `Refused` if their bytes mean something else here."""
+        given = _read_map(data)
+        note = _read_note(given.pop(NOTE_KEY, _NO_NOTE))
         for conflict in note.conflicts(self._note):
             raise other_release(self._where, conflict)
+        return note, given
 
+    def read_unconverted(self, given: dict[str, Raw], note: CallerNote, state: object) -> tuple[Any, ...] | None:
+        """Returns None unless the arguments have exactly this release's types."""
+        records = [record for record in self._shape.all_records if record.place in note.fields]
+        has_other_fields = any(set(note.fields[record.place]) != record.fields.keys() for record in records)
+        if not (has_other_fields or self._hides_unknown_values):
+            with suppress(*_DECODING_ERRORS):
+                return self.read_converted(_encode(given), state)
+        return None
+
+    def conversion(self, note: CallerNote, kept: KeptValues = frozendict()) -> ArgumentConversion:
+        return ArgumentConversion(note, self._retired, kept)
+
+    def convert(self, given: dict[str, Raw], conversion: ArgumentConversion, decoded: tuple[Any, ...] = ()) -> bytes:
+        """With the `decoded` arguments, the conversion also finds the objects of its partial records."""
+        (parameters,) = self._shape.records
+        values = dict(zip((one.attribute for one in parameters.fields.values()), decoded))
         try:
-            return _encode(ArgumentConversion(note).convert_fields(given, self._shape.records[0]))
+            return _encode(conversion.convert_fields(dict(given), parameters, values))
         except Mismatch as mismatch:
             raise other_release(self._where, str(mismatch)) from None
+
+    def read_converted(self, data: bytes, state: object) -> tuple[Any, ...]:
+        return self._exact.read(data, state, True)  # the node's own defaults may have zones
 
 
 def _has_fallback(cls: type[enum.Enum]) -> bool:
@@ -146,7 +179,7 @@ class _Result:
             raise self._unreadable(f"cannot decode the result ({error})") from None
 
     def _read_converted(self, data: bytes) -> Any:
-        converted = ResultConversion(self._stored_classes).convert(Raw(data), self.shape)
+        converted = ResultConversion(self.stored_classes).convert(Raw(data), self.shape)
         try:
             return self._read_exact(converted)
         except msgspec.ValidationError:
@@ -167,6 +200,6 @@ class _Result:
         return unconstrained_decoder(self._signature.where, self._signature.result_kind)
 
     @cached_property
-    def _stored_classes(self) -> set[type[Any]]:
+    def stored_classes(self) -> set[type[Any]]:
         assert self._method.owner is not None
         return {cls for kind in layout_of(self._method.owner).fields.values() for _, cls in kind.classes}

@@ -5,16 +5,17 @@ It validates nothing. Whatever it does not recognize stays as it is, and the dec
 
 import reprlib
 from abc import ABC, abstractmethod
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import Raw, msgpack
 
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._values.types.additions import map_as_array
-from .call_notes import CallerNote
+from .call_notes import CallerNote, is_same_value
 from .call_shapes import Record, RecordField, Shape
 
 _encode: Final = msgpack.Encoder().encode
@@ -33,16 +34,19 @@ class Mismatch(Exception):
 
 
 class _Conversion(ABC):
-    """The walk that both directions share. The subclasses decide about each difference."""
+    """The walk that both directions share. The subclasses decide about each difference.
 
-    def convert(self, data: Raw, shape: Shape) -> Raw:
+    `value` is the object that the data stands for, or None if that is not known.
+    """
+
+    def convert(self, data: Raw, shape: Shape, value: Any = None) -> Raw:
         first = memoryview(data)[0]
         if shape.takes_anything:
             return data
         if first in _MAPS:
-            return self._map(data, shape)
+            return self._map(data, shape, value)
         if first in _ARRAYS:
-            return self._array(data, shape)
+            return self._array(data, shape, value)
 
         if first == _NIL and not shape.takes_none:
             raise Mismatch(f"does not allow None for `{shape.place}`")
@@ -56,13 +60,11 @@ class _Conversion(ABC):
         if (is_limited_string or is_limited_integer) and not self._knows(value, shape):
             raise _unknown_value(value, shape)
 
-    def _map(self, data: Raw, shape: Shape) -> Raw:
+    def _map(self, data: Raw, shape: Shape, value: Any) -> Raw:
         if shape.key_and_value is not None:
-            key_shape, value_shape = shape.key_and_value
             header, entries = map_as_array(bytes(data))
-            entries[::2] = [self.convert(key, key_shape) for key in entries[::2]]
-            entries[1::2] = [self.convert(value, value_shape) for value in entries[1::2]]
-            return Raw(b"".join([header, *entries]))
+            shapes = shape.key_and_value * (len(entries) // 2)
+            return Raw(b"".join([header, *map(self.convert, entries, shapes, _parts_of(value, len(entries)))]))
 
         records = [record for record in shape.records if not record.is_array]
         if not records:
@@ -73,14 +75,13 @@ class _Conversion(ABC):
             if record.tag[0] not in fields:
                 return data
             record = _tagged(records, fields[record.tag[0]], shape)
-        return Raw(_encode(self.convert_fields(fields, record)))
+        return Raw(_encode(self.convert_fields(fields, record, value)))
 
-    def _array(self, data: Raw, shape: Shape) -> Raw:
+    def _array(self, data: Raw, shape: Shape, value: Any) -> Raw:
         items = _read_array(data)
-        if shape.item is not None:
-            return Raw(_encode([self.convert(item, shape.item) for item in items]))
-        if shape.items is not None and len(shape.items) == len(items):
-            return Raw(_encode(list(map(self.convert, items, shape.items))))
+        shapes = shape.items if shape.item is None else [shape.item] * len(items)
+        if shapes is not None and len(shapes) == len(items):
+            return Raw(_encode(list(map(self.convert, items, shapes, _parts_of(value, len(items))))))
 
         records = [record for record in shape.records if record.is_array]
         if not records:
@@ -91,9 +92,9 @@ class _Conversion(ABC):
 
         names = [*record.fields, *self._names_in(record)[len(record.fields) :]]
         names += map(str, range(len(names), len(values)))
-        return Raw(_encode([*tag, *self.convert_fields(dict(zip(names, values)), record).values()]))
+        return Raw(_encode([*tag, *self.convert_fields(dict(zip(names, values)), record, value).values()]))
 
-    def convert_fields(self, given: dict[str, Raw], record: Record) -> dict[str, Any]:
+    def convert_fields(self, given: dict[str, Raw], record: Record, value: Any = None) -> dict[str, Any]:
         """Returns the fields in the order of their declaration. It consumes `given`."""
         converted: dict[str, Any] = {}
         if record.tag is not None and not record.is_array and record.tag[0] not in record.fields:
@@ -104,14 +105,15 @@ class _Conversion(ABC):
 
         unknown = [name for name in given if name not in record.fields]
         for name in unknown:
-            self._drop(record, name, given[name], is_set=record.is_model and name not in unset)
+            self._drop(record, name, given, is_set=record.is_model and name not in unset)
             unset.discard(name)
 
-        for name, field in record.fields.items():
+        for name, one in record.fields.items():
             if name in given:
-                converted[name] = self.convert(given[name], field.shape)
-            elif not field.is_optional:
-                converted[name] = Raw(self._fill(record, field, unknown))
+                part = value.get(one.attribute) if isinstance(value, dict) else getattr(value, one.attribute, None)
+                converted[name] = self.convert(given[name], one.shape, part)
+            elif not one.is_optional:
+                converted[name] = Raw(self._fill(record, one, unknown))
                 unset.add(name)
 
         if record.is_model and unset:
@@ -127,12 +129,22 @@ class _Conversion(ABC):
         """Returns whether the value belongs to an enum or a `Literal` of the shape."""
 
     @abstractmethod
-    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+    def _drop(self, record: Record, name: str, given: dict[str, Raw], *, is_set: bool) -> None:
         """Raises `Mismatch` unless an unknown field may be dropped. `is_set` is about a model's `model_fields_set`."""
 
     @abstractmethod
     def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:
         """Returns the value of a missing field, or raises `Mismatch`. `unknown` are the record's dropped fields."""
+
+
+def _parts_of(container: Any, count: int) -> list[Any]:
+    """Returns the objects for a container's encoded parts. A set is encoded in another order, so it has none."""
+    parts = []
+    if isinstance(container, Mapping):
+        parts = [one for entry in container.items() for one in entry]
+    elif isinstance(container, (list, tuple)):
+        parts = list(container)
+    return parts if len(parts) == count else [None] * count
 
 
 def _tagged(records: list[Record], data: Raw, shape: Shape) -> Record:
@@ -147,11 +159,70 @@ def _unknown_value(value: Any, shape: Shape) -> Mismatch:
     return Mismatch(f"does not know the value {reprlib.repr(value)} of `{shape.place}`")
 
 
-class ArgumentConversion(_Conversion):
-    """Drops only what holds the caller's own default, and fills in the node's defaults."""
+@dataclass(eq=False)
+class PartialRecord:
+    """A record in the arguments, of which the caller's release lacks some fields."""
 
-    def __init__(self, note: CallerNote) -> None:
+    #: Its position among the call's partial records.
+    number: int
+    record: Record
+    value: Any
+    #: The fields that the caller has sent, and the node's defaults for the others. None is an absent key.
+    given: dict[str, bytes]
+    defaults: dict[str, bytes | None]
+
+    def is_default(self, name: str, stored: bytes | None) -> bool:
+        default, declared = self.defaults[name], self.record.fields[name]
+        if stored is None or default is None:
+            return stored is default
+        spellings = declared.spellings_of_default if declared.has_constant_default else []
+        return any(is_same_value(stored, one) for one in (default, *spellings))
+
+
+class DroppedField(NamedTuple):
+    """An argument or a field that only the caller's release has, and that the call leaves at its default."""
+
+    record: Record
+    name: str
+
+
+#: Stored values for the fields of partial records, by the record's number and the field's name.
+type KeptValues = Mapping[tuple[int, str], bytes]
+
+
+class ArgumentConversion(_Conversion):
+    """Drops only what holds the caller's own default, or is `retired`. It fills in `kept`, and then the node's defaults."""
+
+    def __init__(self, note: CallerNote, retired: Container[str], kept: KeptValues = frozendict()) -> None:
         self._note = note
+        self._retired = retired
+        self._kept = kept
+        self.partial_records: list[PartialRecord] = []
+        #: By place.
+        self.dropped: dict[str, DroppedField] = {}
+
+    def convert_fields(self, given: dict[str, Raw], record: Record, value: Any = None) -> dict[str, Any]:
+        for name in self._note.further_fields(record):  # the call may also omit them
+            self.dropped[record.place_of(name)] = DroppedField(record, name)
+        lacking = self._lacking(record, given)
+        if not lacking:
+            return super().convert_fields(given, record, value)
+
+        partial = PartialRecord(len(self.partial_records), record, value, {}, {})
+        self.partial_records.append(partial)
+        converted = super().convert_fields(given, record, value)
+        partial.given = {name: bytes(converted[name]) for name in record.fields if name in given}
+        partial.defaults = {name: bytes(converted[name]) if name in converted else None for name in lacking}
+
+        kept = {name: Raw(data) for name in lacking if (data := self._kept.get((partial.number, name)))}
+        if unset := [name for name in converted.pop(UNSET_KEY, ()) if name not in kept]:
+            converted[UNSET_KEY] = unset
+        return converted | kept
+
+    def _lacking(self, record: Record, given: dict[str, Raw]) -> list[str]:
+        """The default of an added argument is what the method means for older callers, so only records count."""
+        omitted = [] if record.cls is None else [name for name in record.fields if name not in given]
+        return [name for name in omitted if self._note.lacks(record, name)]
 
     def _names_in(self, record: Record) -> list[str]:
         return self._note.positions.get(record.place, [])
@@ -159,11 +230,17 @@ class ArgumentConversion(_Conversion):
     def _knows(self, value: int | str, shape: Shape) -> bool:
         return value in shape.values  # an enum's `_missing_` would replace the caller's value
 
-    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+    def _drop(self, record: Record, name: str, given: dict[str, Raw], *, is_set: bool) -> None:
+        # A caller that lacks the replacement of a retired field has no other place for the value.
+        if record.cls is not None and record.entry_for(name) in self._retired and not self._lacking(record, given):
+            return
+
         # A field that is set to its default may be meant to reset a stored value.
-        if is_set or not self._note.is_default(record.place_of(name), data):
+        place = record.place_of(name)
+        if is_set or not self._note.is_default(place, given[name]):
             what = "field" if record.place else "argument"
-            raise Mismatch(f"does not know the {what} `{record.place_of(name)}`, which the call sets")
+            raise Mismatch(f"does not know the {what} `{place}`, which the call sets")
+        self.dropped[place] = DroppedField(record, name)
 
     def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:
         if field.make_default is not None:
@@ -185,7 +262,7 @@ class ResultConversion(_Conversion):
                 return True
         return value in shape.values
 
-    def _drop(self, record: Record, name: str, data: Raw, *, is_set: bool) -> None:
+    def _drop(self, record: Record, name: str, given: dict[str, Raw], *, is_set: bool) -> None:
         pass
 
     def _fill(self, record: Record, field: RecordField, unknown: list[str]) -> bytes:

@@ -3,7 +3,7 @@
 It travels with every call. If the node had to ask for it, later commands of the session would pass the one that is resent.
 """
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -11,7 +11,7 @@ import msgspec
 from msgspec import msgpack
 
 from ..._values.codec.zones import without_zones
-from .call_shapes import Shape
+from .call_shapes import Record, Shape
 
 
 class CallerNote(msgspec.Struct, omit_defaults=True):
@@ -23,9 +23,20 @@ class CallerNote(msgspec.Struct, omit_defaults=True):
     positions: dict[str, list[str]] = {}
     #: The members of enums whose values are integers, because `auto()` renumbers them.
     members: dict[str, dict[str, int]] = {}
+    #: The fields of each record. In the arguments, they include the retired ones, whose values the caller gives up.
+    fields: dict[str, list[str]] = {}
 
-    def is_default(self, place: str, data: msgspec.Raw) -> bool:
-        return any(_is_equal(data, default) for default in self.defaults.get(place, ()))
+    def is_default(self, place: str, data: bytes | msgspec.Raw) -> bool:
+        return any(is_same_value(data, default) for default in self.defaults.get(place, ()))
+
+    def lacks(self, record: Record, name: str) -> bool:
+        """Whether the caller's release lacks a field that its call omits."""
+        declared = self.fields.get(record.place)
+        return not record.may_omit(name) if declared is None else name not in declared
+
+    def further_fields(self, record: Record) -> list[str]:
+        """Returns the fields that only the caller's release has."""
+        return [name for name in self.fields.get(record.place, ()) if name not in record.fields]
 
     def conflicts(self, other: CallerNote) -> Iterator[str]:
         """Describes where the same bytes mean different things to the caller and to the node, which has `other`."""
@@ -40,21 +51,31 @@ class CallerNote(msgspec.Struct, omit_defaults=True):
                     yield f"gives the member {name} in `{place}` the value {value}, and the caller {members[name]}"
 
 
-def _is_equal(first: msgspec.Raw, second: msgspec.Raw) -> bool:
-    if first == second:
+def is_same_value(first: bytes | msgspec.Raw, second: bytes | msgspec.Raw) -> bool:
+    """Only the first may have time zones."""
+    if bytes(first) == bytes(second):
         return True
     with suppress(TypeError, ValueError, RecursionError, msgspec.MsgspecError):
         return bool(msgpack.decode(without_zones(first)) == msgpack.decode(second))
     return False
 
 
-def note_of(arguments: Shape, result: Shape) -> CallerNote:
+def _names_in(record: Record) -> list[str]:
+    """Releases that only order their fields differently get the same list."""
+    return list(record.fields) if record.is_array else sorted(record.fields)
+
+
+def note_of(arguments: Shape, result: Shape, retired: Collection[str]) -> CallerNote:
     note = CallerNote()
-    for shape in arguments.within():
-        for record in shape.records:
-            for one in record.fields.values():
-                if one.has_constant_default:
-                    note.defaults[one.shape.place] = list(map(msgspec.Raw, one.spellings_of_default()))
+    for record in arguments.all_records:
+        for one in record.fields.values():
+            if one.has_constant_default:
+                note.defaults[one.shape.place] = list(map(msgspec.Raw, one.spellings_of_default))
+        if record.cls is not None:
+            prefix = record.entry_for("")
+            given_up = sorted(entry.removeprefix(prefix) for entry in retired if entry.startswith(prefix))
+            note.fields[record.place] = [*_names_in(record), *given_up]
+    note.fields |= {record.place: _names_in(record) for record in result.all_records}
 
     for shape in (*arguments.within(), *result.within()):
         note.positions |= {record.place: list(record.fields) for record in shape.records if record.is_array}

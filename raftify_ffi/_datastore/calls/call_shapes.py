@@ -68,6 +68,10 @@ class Shape:
         for shape in filter(None, inner):
             yield from shape.within()
 
+    @cached_property
+    def all_records(self) -> list[Record]:
+        return [record for shape in self.within() for record in shape.records]
+
 
 @dataclass
 class Record:
@@ -84,9 +88,20 @@ class Record:
     def place_of(self, name: str) -> str:
         return f"{self.place}.{name}" if self.place else name
 
+    def entry_for(self, name: str) -> str:
+        """Returns the name of a field as `retired=` lists it."""
+        return name if self.cls is None else f"{self.cls.__name__}.{name}"
+
+    def may_omit(self, name: str) -> bool:
+        """Whether a release that declares this field can leave it out."""
+        omits_defaults = getattr(getattr(self.cls, "__struct_config__", None), "omit_defaults", False)
+        return omits_defaults or self.fields[name].is_optional
+
 
 @dataclass
 class RecordField:
+    #: Its name in the class.
+    attribute: str
     shape: Shape
     info: seen.Type
     #: Returns its default, if it has one.
@@ -105,6 +120,7 @@ class RecordField:
         assert self.make_default is not None
         return self._with_zones(self.make_default())
 
+    @cached_property
     def spellings_of_default(self) -> list[bytes]:
         """Returns the encodings that the constant default has in calls: as it is, or converted to the field's type."""
         assert self.make_default is not None
@@ -190,7 +206,8 @@ def _record(place: str, info: Any) -> Record:
 def _field(place: str, declared: seen.Field) -> RecordField:
     shape, default, factory = shape_of(place, declared.type), declared.default, declared.default_factory
     if factory is not NODEFAULT:
-        return RecordField(shape, declared.type, factory, recorded_default(NODEFAULT, factory) is not NODEFAULT)
+        is_constant = recorded_default(NODEFAULT, factory) is not NODEFAULT
+        return RecordField(declared.name, shape, declared.type, factory, is_constant)
     if default is not NODEFAULT and default is not msgspec.UNSET:
-        return RecordField(shape, declared.type, lambda: default, True)
-    return RecordField(shape, declared.type, None, False, is_optional=not declared.required)
+        return RecordField(declared.name, shape, declared.type, lambda: default, True)
+    return RecordField(declared.name, shape, declared.type, None, False, is_optional=not declared.required)

@@ -7,15 +7,16 @@ runs. The engine prepares no further batch until this one is applied or discarde
 import math
 import time
 import traceback
-from collections.abc import Callable
-from functools import cached_property
+from collections.abc import Callable, Iterator
+from functools import cached_property, partial
 from typing import Any, Final
 
 from ..._apply.host_faults import is_from_signal_handler
 from ..._apply.replies import text_of
 from ..._classes.definition.interface import ALARM_HANDLER
-from ..._classes.definition.signature import Signature, wrong_call
+from ..._classes.definition.signature import OtherCaller, Signature, wrong_call
 from ..._classes.timed import Timed
+from ..._classes.versions.copied_refusals import as_newest_refusal
 from ..._context.moment import RESERVED_ATTRIBUTE, RUNNING, Moment
 from ..._errors import OLDER_RELEASE, OTHER_RELEASE, QuotaExceeded, Refused
 from ..._formats import ADMIN_PREFIX, HOSTED_KIT_FORMAT
@@ -23,9 +24,12 @@ from ..._machine.large_calls import checked_growth
 from ..._machine.view import MachineView
 from ..._model.prepare import WAIT, PrepareBatch, Reply, Verdict
 from ..admin.repair_run import repair_too_large, run_repair
+from ..calls.other_call import OtherCall
+from ..calls.replaced_values import UsedRow
 from ..kit.interface import KitBatch
 from ..kit.routing import is_kit_command, needs_newer_format
 from ..kit.slot import KitSlot
+from ..rows.row_type import RowType
 from ..state.binding import ALARMS, Binding
 from ..state.log_entries import Entry, PassTime, encode_entry
 from .alarm_calls import ALARM_PREFIX
@@ -150,11 +154,32 @@ class BatchRun:
             return PassTime(*signature.peek(arguments))
 
         self.begin_call(signature.where)
-        entry, growth = self.run_method(signature.where, signature.run, arguments)
+        try:
+            ran = self.run_method(signature.where, signature.run, arguments)
+        except OtherCaller:
+            ran = None
+        entry, growth = ran or self._run_other_call(OtherCall(signature, arguments))
         entry.command = self._binding.command_names[signature.function]
         if (verdict := self.judge(entry, growth)) is None:
             raise entry_too_large(signature.where, self.max_entry_bytes)
         return verdict
+
+    def _run_other_call(self, call: OtherCall) -> tuple[Entry, int]:
+        while True:
+            self.undo()
+            entry, growth = self.run_method(call.where, call.run, None)
+            if (result := call.finish_command(entry.result, partial(self._used_rows, entry))) is not None:
+                entry.result = result
+                return entry, growth
+
+    def _used_rows(self, entry: Entry, is_wanted: Callable[[RowType], bool]) -> Iterator[UsedRow]:
+        """An assigned field counts as a row."""
+        for rows in self.draft.tables.values():
+            if rows.field is not None and is_wanted(rows.declared):
+                yield from (UsedRow(rows.declared.stored_type, *one) for one in rows.used_rows())
+        for name, data in entry.fields.items():
+            if is_wanted(declared := self._binding.field_types[name]):
+                yield UsedRow(declared.stored_type, self._fields[name], data, self.draft.attributes[name])
 
     def _run_repair(self, call: bytes) -> Verdict:
         self.begin_call(_REPAIR)
@@ -266,6 +291,7 @@ class BatchRun:
 
         try:
             if isinstance(error, Refused):
+                error = as_newest_refusal(error, self._machine.interfaces[max(self._machine.interfaces)].cls)
                 error._include_subclass()
                 return Rejection(error.to_text(), error)
             self._machine.node_host.report_command_error(error)

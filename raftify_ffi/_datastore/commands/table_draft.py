@@ -216,6 +216,15 @@ class TableDraft(DraftRows):
         rows = self if self.cleared is None else self.cleared
         return rows.previous[key] if key in rows.previous else rows.get(key)
 
+    def used_rows(self) -> Iterator[tuple[bytes | None, bytes | None, Any]]:
+        """Yields each row that the command has held or changed: before it, after it, and its object if that is held."""
+        keys = dict.fromkeys([*self.held, *self.previous])
+        if self.cleared is not None:
+            keys |= dict.fromkeys(self.cleared.previous)
+            keys |= {key: None for rows in (self.cleared, self) for key, _ in rows.scan()}
+        for key in keys:
+            yield self.row_before(key), self.get(key), self.held[key][0] if key in self.held else None
+
     def change(self) -> TableChange | None:
         """Returns what the command has done to the table."""
         rows = self.written

@@ -53,6 +53,11 @@ class Difference(NamedTuple):
         return self.is_conflict or (self.edit is Edit.MISSING and not self.is_narrowing)
 
     @property
+    def removes_value(self) -> bool:
+        """Whether the release lacks an enum member, a `Literal` value or None."""
+        return self.edit is Edit.MISSING and not self.to_retire
+
+    @property
     def prevents_start(self) -> bool:
         return self.is_conflict or self.edit is Edit.POSSIBLE_RENAME
 
@@ -210,6 +215,12 @@ class _FieldMerger:
                 is_retired = self.note_missing(place, entry) is Edit.RETIRED
                 fields.append(replace(old_fields[name], is_retired=is_retired))
                 missing += [] if is_retired else [name]
+            elif entry in self._retired:
+                self._note(
+                    Edit.CHANGED,
+                    f"{place} is retired, but the previous release has no default for new rows (first deploy a release "
+                    "that gives it one, and let that run a command)",
+                )
             else:
                 self._note(Edit.CHANGED, f"{place} was removed, but has no constant default")
 

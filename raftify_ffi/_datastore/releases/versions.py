@@ -32,6 +32,9 @@ def datastore_facts(facts: ClassFacts, datastores: dict[int, Interface]) -> Clas
         supported_versions=tuple((number, hashes.get(number, hash)) for number, hash in facts.supported_versions),
         possible_hashes={**facts.possible_hashes, **{number: frozenset((one,)) for number, one in hashes.items()}},
         hash_prefixes={version: _identity_of(one) for version, one in datastores.items()},
+        rehearsed_versions=frozenset(
+            one for one, each in datastores.items() if each.cls.__raftify__.before is not None
+        ),
         timed={**facts.timed, **unhandled},
         renewal_prefixes=tuple(sorted({*facts.renewal_prefixes, *RENEWAL_PREFIXES})),
     )

@@ -61,6 +61,17 @@ class FoundRecord(NamedTuple):
     parent: int | None
 
 
+class Part(NamedTuple):
+    """An encoded value at one place in a row."""
+
+    type: StoredType
+    data: bytes
+    #: Its object, or None if that cannot be identified.
+    value: Any = None
+    #: What says which thing it describes: the key of a dict's value, or the position in a tuple of fixed length.
+    key: bytes | int | None = None
+
+
 class StoredType:
     """A type at one place in a row. `info` has the stored names. Without it, there are no classes, only bytes."""
 
@@ -119,7 +130,7 @@ class StoredType:
         if self._unknown_values and data in self._unknown_values:
             raise unreadable_value(self._where, self._unknown_values[data])
 
-        if (record := self._record_of(data)) is None:
+        if (record := self.record_of(data)) is None:
             return self._with_parts(data, StoredType.to_own)
         entries = record.read_stored(data)
         record.take_unknown(entries)
@@ -132,7 +143,7 @@ class StoredType:
         if not self.all_records:
             return data
 
-        if (record := self._record_of(data)) is None:
+        if (record := self.record_of(data)) is None:
             return self._with_parts(data, StoredType.to_stored)
         entries = record.read_own(data)
         record.convert_fields(entries, StoredType.to_stored)
@@ -146,7 +157,7 @@ class StoredType:
         def convert(part: StoredType, encoded: bytes) -> bytes:
             return part.with_unknown(encoded, unknown)
 
-        if (record := self._record_of(data)) is None:
+        if (record := self.record_of(data)) is None:
             return self._with_parts(data, convert)
         entries = record.read_stored(data)
         record.take_unknown(entries)
@@ -156,7 +167,7 @@ class StoredType:
         record.convert_fields(entries, convert)
         return record.write_stored(entries)
 
-    def _record_of(self, data: bytes) -> StoredRecord | None:
+    def record_of(self, data: bytes) -> StoredRecord | None:
         records = self._records.get(_CATEGORIES.get(data[0], ""), ())
         if len(records) == 1:
             return records[0]
@@ -188,10 +199,9 @@ class StoredType:
         if not self.all_records:
             return
 
-        if (record := self._record_of(data)) is None:
-            _, parts = self._split(data)
-            for (part, encoded), item in zip(parts, self._objects_of(parts, value)):
-                part._find(encoded, item, None, found)
+        if (record := self.record_of(data)) is None:
+            for part in self.parts_of(data, value):
+                part.type._find(part.data, part.value, None, found)
             return
 
         entries, number = record.read_stored(data), len(found)
@@ -201,6 +211,19 @@ class StoredType:
         for name, field in record.fields.items():
             if field.all_records and name in entries.values:
                 field._find(entries.values[name], record.field_of(value, name), number, found)
+
+    def parts_of(self, data: bytes, container: Any) -> list[Part]:
+        """Returns the parts of a container that can have records. Any other value has none."""
+        _, parts = self._split(data)
+        category = _CATEGORIES.get(data[0], "")
+        keys: list[bytes | int | None] = [None] * len(parts)
+        if category == _MAP and parts and not self._parts[_MAP][0].all_records:
+            keys[1::2] = [key for _, key in parts[::2]]
+        elif category == _ARRAY and len(self._parts.get(_ARRAY, ())) > 1:
+            keys[:] = range(len(parts))
+
+        described = zip(parts, self._objects_of(parts, container), keys)
+        return [Part(*part, value, key) for part, value, key in described if part[0].all_records]
 
     def _objects_of(self, parts: list[tuple[StoredType, bytes]], container: Any) -> list[Any]:
         """Returns a container's object for each encoded part. None has one if some differ only in unknown fields."""
@@ -245,7 +268,7 @@ class StoredRecord:
         #: The order in which its encoder writes the fields.
         self._order = list(self.fields if own.is_model or info is None else self._declared)
         self._own_defaults = {one.name: one.default for one in own.fields if one.default}
-        self._recorded_defaults = {one.name: one.default for one in stored.fields if one.default}
+        self.recorded_defaults = {one.name: one.default for one in stored.fields if one.default}
 
     @property
     def has_other_order(self) -> bool:
@@ -255,14 +278,14 @@ class StoredRecord:
     @property
     def has_other_defaults(self) -> bool:
         """Whether the class's own decoder could give a missing field anything but a copy of its recorded default."""
-        if any(self._own_defaults.get(name) != self._recorded_defaults.get(name) for name in self.fields):
+        if any(self._own_defaults.get(name) != self.recorded_defaults.get(name) for name in self.fields):
             return True
         shared = [] if self._own.is_model else [one.default for one in self._declared.values()]
         return not all(one is NODEFAULT or is_immutable(one) for one in shared)
 
     @property
     def has_optional_fields(self) -> bool:
-        return bool(self._recorded_defaults or self.unknown or self.newly_required)
+        return bool(self.recorded_defaults or self.unknown or self.newly_required)
 
     def has_tag_of(self, data: bytes) -> bool:
         assert self._own.tag is not None  # otherwise it would be the only record of its union
@@ -281,7 +304,7 @@ class StoredRecord:
     # ---- its fields --------------------------------------------------------------------------------------------------
 
     def read_stored(self, data: bytes) -> Entries:
-        return self._read(data, self._recorded, self._recorded_defaults)
+        return self._read(data, self._recorded, self.recorded_defaults)
 
     def read_own(self, data: bytes) -> Entries:
         """The encoder omits a default that only a dataclass holds, and not its instance."""
@@ -330,7 +353,7 @@ class StoredRecord:
         values, tag = entries.values, self._own.tag
         if self._own.is_array:
             length = max((number + 1 for number, name in enumerate(order) if name in values), default=0)
-            items = [Raw(values.get(name) or self._recorded_defaults[name]) for name in order[:length]]
+            items = [Raw(values.get(name) or self.recorded_defaults[name]) for name in order[:length]]
             return _encode(items if tag is None else [tag[1], *items])
 
         fields: dict[str, Any] = {} if tag is None else {tag[0]: tag[1]}
@@ -340,6 +363,10 @@ class StoredRecord:
         return _encode(fields)
 
     # ---- the fields that this release does not declare ---------------------------------------------------------------
+
+    def with_defaults(self) -> FoundRecord:
+        """Returns a record that has none of them."""
+        return FoundRecord(self, None, Entries({}, set()), {}, None)
 
     def fields_with_values(self, unknown: Entries) -> list[Field]:
         """Returns the unknown fields that do not have their recorded default."""

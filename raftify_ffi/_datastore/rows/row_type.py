@@ -332,9 +332,11 @@ class _AdaptedRowType(RowType):
 
     def _decode_stored(self, data: bytes) -> Any:
         may_have_unknown_value = self._find_unknown_value is not None and self._find_unknown_value(data)
-        if may_have_unknown_value or (self._has_other_fields and not self.has_own_fields(data)):
-            data = self.stored_type.to_own(data)
-        return self.own.decode(data)
+        needs_conversion = may_have_unknown_value or (self._has_other_fields and not self.has_own_fields(data))
+        value = self.own.decode(self.stored_type.to_own(data) if needs_conversion else data)
+        if self.has_unknown_fields and RUNNING.used_records is not None:
+            RUNNING.used_records.add(self.stored_type, data, value)
+        return value
 
     def encode(self, value: Any) -> bytes:
         data = super().encode(value)

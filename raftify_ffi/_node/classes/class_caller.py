@@ -95,9 +95,9 @@ class ClassCaller(NodeCaller):
             await asyncio.sleep(self.poll_interval(left))
         return False
 
-    async def check_activation(self, version: int, timeout: Timeout, default: float) -> Timeout:
+    async def check_activation(self, version: int, timeout: Timeout, default: float, *, force: bool) -> Timeout:
         _, timeout = await self.opened(timeout, default)
-        return await check_activation(self, version, timeout, default)
+        return await check_activation(self, version, timeout, default, force=force)
 
     # ---- typed calls -------------------------------------------------------------------------------------------------
 

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from ..._apply.applier import Applier
 from ..._bridge.stored_version import StoredVersion, stored_version
@@ -28,6 +28,8 @@ from .alarm_turns import AlarmTurns
 from .datastore_host import DatastoreHost
 from .kit_services import KitServices
 from .own_quota import watch_own_quota
+lazy from .pending_migration import follow_migration
+lazy from .rehearsals import Rehearsals
 
 #: After a graceful stop, only a few of the engine's own entries follow the snapshot.
 _MAX_INSPECTED_ENTRIES: Final = 16
@@ -77,6 +79,19 @@ class DatastoreServices(ClassServices):
             self._node.spawn("own_quota", "the quota check", work),
             self._node.spawn("kit", "the kit", self._kit.run(raft, caller)),
             self._node.spawn("alarm_turns", "the alarm turns", turns.run()),
+            *self._spawn_migration_tasks(caller),
+        ]
+
+    def _spawn_migration_tasks(self, caller: NodeCaller) -> list[asyncio.Task[None]]:
+        node, machine = self._node, self._machine
+        if not machine.facts.rehearsed_versions:
+            return []
+
+        host = cast("DatastoreHost", machine.node_host)
+        rehearsals = host.rehearsals = Rehearsals(node, caller, machine)
+        return [
+            node.spawn("rehearsals", "the rehearsals", rehearsals.run()),
+            node.spawn("migration", "the pending migration", follow_migration(node, caller, machine, self._reports)),
         ]
 
     async def after_stop(self, applier: Applier, timeout: float) -> None:

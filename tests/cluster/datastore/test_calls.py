@@ -135,12 +135,17 @@ async def test_clients_query_and_watch_the_nodes_of_another_release(tmp_path):
         async with RaftServiceClient.connect(cluster.addrs[1]) as client:
             watch = client.watch(NEW.Desk.last)
             assert await anext(watch) == await client.call(NEW.Desk.last) == NEW.Receipt(0)
-            await assert_refused(client.call(NEW.Desk.last, 5), "does not know the argument `offset`")
-            await assert_refused(client.call(NEW.Desk.count), "has no such query")
-            await assert_refused(anext(client.watch(NEW.Desk.count)), "has no such query")
+            assert await client.call(NEW.Desk.last, 5) == NEW.Receipt(5, release="new")  # node 2 answers instead
+            counts = client.watch(NEW.Desk.count)
+            assert await anext(counts) == await client.call(NEW.Desk.count) == 0
             await assert_refused(client.call(NEW.Desk.clear), "has no such command")
             await client.call(NEW.Desk.add, NEW.Note(text="a"))
-            assert await anext(watch) == NEW.Receipt(1)
+            assert (await anext(watch), await anext(counts)) == (NEW.Receipt(1), 1)
+
+            await cluster[2].stop()
+            await assert_refused(client.call(NEW.Desk.last, 5), "does not know the argument `offset`")
+            await assert_refused(anext(counts), "has no such query")
+            await cluster[2].start()
 
         await lead(cluster, 2)
         async with RaftServiceClient.connect(cluster.addrs[2]) as client:
@@ -198,3 +203,56 @@ async def test_the_cli_calls_a_leader_of_another_release_than_the_node_that_it_a
         await lead(cluster, 2)
         assert answer(await cli(1, "add", '{"text": "b"}', "2")) == {"number": 2, "state": "stored", "release": "new"}
         assert answer(await cli(2, "contents")) == ["a", "bb"]
+
+
+USERS = """
+    @dataclass
+    class User:
+        email: str
+        {}
+
+    class Desk(Datastore):
+        users: Table[str, User]
+
+        @command
+        def save(self, name: str, user: User) -> User:
+            self.users[name] = user
+            return user
+
+        @command
+        def touch(self, name: str) -> User:
+            return self.users[name]
+
+        @query
+        def get(self, name: str) -> User:
+            return self.users[name]
+
+        @query
+        def masked(self, name: str) -> User:
+            return User(**vars(self.users[name]) | dict(email="?"))
+"""
+
+
+async def test_every_kind_of_caller_keeps_and_sees_a_field_that_one_release_lacks(tmp_path):
+    old, new = load(USERS.format("")), load(USERS.format("is_banned: bool = False"))
+    async with Cluster(lambda node_id: new.Desk() if node_id == 2 else old.Desk(), tmp_path) as cluster:
+        await lead(cluster, 2)
+        await cluster[2].raft.call(new.Desk.save, "ann", new.User("a"))
+
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
+            watches = [client.watch(query, "ann") for query in (new.Desk.get, new.Desk.masked)]
+            assert [await anext(watch) for watch in watches] == [new.User("a"), new.User("?")]
+            await cluster[2].raft.call(new.Desk.save, "ann", new.User("a", True))
+            assert [await anext(watch) for watch in watches] == [new.User("a", True), new.User("?", True)]
+
+        def use_blocking_client():
+            with connect_blocking(cluster.addrs[1]) as client:
+                found = client.call(new.Desk.masked, "ann")
+                client.call(old.Desk.save, "ann", old.User("b"))
+                return found
+
+        assert await asyncio.to_thread(use_blocking_client) == new.User("?", True)
+        await cluster[1].raft.call(old.Desk.save, "ann", old.User("c"))
+
+        await lead(cluster, 1)
+        assert await cluster[2].raft.call(new.Desk.touch, "ann") == new.User("c", True)

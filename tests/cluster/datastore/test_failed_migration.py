@@ -60,14 +60,14 @@ async def test_a_replay_with_another_outcome_stops_the_node_and_keeps_its_data(
     club = club_of(activated)
     snapshots = tmp_path / "node-1" / "snapshots"
     async with one_node(tmp_path, club(), addr=addr, shutdown_snapshot_timeout=0) as raft:
-        # No snapshot can be written, as if the node crashed before it had finished one.
+        # No snapshot can be written, as if the node crashed before it had finished one. Nor can a rehearsal read one.
         earlier = snapshots.rename(tmp_path / "earlier")
         snapshots.touch()
         if activated is BROKEN:
             with pytest.raises(ApplyError, match="a mistake"):
-                await raft.set_version(2)
+                await raft.set_version(2, force=True)
         else:
-            await raft.set_version(2)
+            await raft.set_version(2, force=True)
         await raft.call(club.add, 2, "bob")
 
     snapshots.unlink()

@@ -162,7 +162,7 @@ async def main(directory, addr):
     async with Raft.build(1, addr, Club(), config=Config(log_dir=directory), peers={1: addr}) as raft:
         await raft.wait_for(ready=True)
         if "CRASH" in os.environ:
-            await raft.set_version(2)
+            await raft.set_version(2, force=True)
         print(await raft.read(lambda club: club.members[0].years))
 
 asyncio.run(main(*sys.argv[1:]))
@@ -180,7 +180,7 @@ async def test_a_single_node_finishes_its_migration_although_a_default_has_chang
     async with one_node(tmp_path, first.Club(), addr=addr) as raft:
         await raft.call(first.Club.add, 0, first.Member("30"))
 
-    program = PROGRAM.replace("version=2", f"version={version + 1}").replace("version(2)", f"version({version + 1})")
+    program = PROGRAM.replace("version=2", f"version={version + 1}").replace("version(2,", f"version({version + 1},")
     (tmp_path / "club.py").write_text(program.replace("name='Club'", f"name='Club', version={version}"))
 
     def run(**variables):

@@ -128,6 +128,45 @@ def test_a_row_that_cannot_be_decoded_is_named(data, source):
     assert "Desk.users['bob']" in done.stderr
 
 
+def test_a_removed_value_fails_without_data(data):
+    without_new = FIRST.replace('["new", "gone"]', '["gone"]')
+    done = rehearse(data, without_new, "--against", "old/desk.py:Desk")
+    assert done.returncode == 1
+    assert 'Desk.users[…].state lacks the value "new"' in done.stderr
+    assert json.loads(done.stdout)["restart_is_enough"] is False
+
+
+@pytest.mark.deep
+def test_a_removed_value_passes_if_no_row_has_it(data):
+    write(data, wider=FIRST.replace('"gone"]', '"gone", "banned"] | None'))
+    assert rehearse(data, FIRST, "backup", "--against", "wider/desk.py:Desk").returncode == 0
+
+
+def test_duplicates_under_a_new_unique_index_fail(data):
+    source = "from raftify_ffi import Unique\n" + FIRST.replace(
+        "Table[str, User]", "Annotated[Table[str, User], Unique('nick')]"
+    )
+    done = rehearse(data, source, "backup")
+
+    assert done.returncode == 1
+    assert "Desk.users has 1 row with a duplicate nick" in done.stderr
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("value", "reason"), [("str(date.today())", "calls date.today()"), ("''.join(set('abcdefghij'))", "order of a set")]
+)
+def test_a_migration_that_would_split_the_cluster_fails(data, value, reason):
+    source = FIRST.replace("Desk(Datastore", "DeskV1(Datastore, name='Desk'") + (
+        "class Desk(Datastore, version=2, before=DeskV1):\n    text: str = ''\n"
+        f"    def upgrade(self, old: DeskV1) -> None:\n        self.text = {value}\n"
+    )
+    done = rehearse(data, source, "backup")
+
+    assert done.returncode == 1
+    assert reason in done.stderr
+
+
 @pytest.mark.deep
 def test_a_conversion_is_reported_as_one(tmp_path):
     old = "from raftify_ffi import Replicated\nclass Desk(Replicated):\n    count: int = 0\n"
