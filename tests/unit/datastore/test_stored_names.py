@@ -9,6 +9,8 @@ from msgspec import msgpack
 from raftify_ffi import ApplyError, InvalidArgument, Refused, StoredAs, UniqueViolation
 from raftify_ffi._classes.definition.description import description_of
 from raftify_ffi._classes.definition.replicated import signature_of
+from raftify_ffi._datastore.admin.repairs import SetField, SetRow
+from raftify_ffi._formats import ADMIN_PREFIX
 from raftify_ffi.kit._common.declared_fields import decode_fields
 from raftify_ffi.kit._common.typed import timer_value, value_codec
 from raftify_ffi.testing._states import snapshot_of
@@ -214,6 +216,64 @@ def test_a_marker_works_behind_an_alias():
 
     assert pair.encode(module.Desk.put, "printer").endswith(msgpack.encode({"title": "printer"}))
     assert [row for _, row in pair.leader.binding.contents.tables["tickets"].scan()] == [b"\x81\xa5title\xa7printer"]
+
+
+# ---- watches, repairs and alarms --------------------------------------------------------------------------------------
+
+SWAPPED = """
+class Desk(Datastore, Timed):
+    <left|right: Table[str, int]>
+    <right|left: Table[str, int]>
+    <low|high: int> = 1
+    <high|low: int> = 2
+
+    @command
+    def run(self, code: str) -> None:
+        exec(code)
+
+    @query
+    def read(self, code: str) -> int:
+        return eval(code)
+
+    def on_alarm(self, name: str) -> None:
+        self.<left|right>[name] = self.<low|high> = 7
+"""
+
+
+@pytest.mark.parametrize(("watched", "other"), [("self.high", "self.low"), ("self.right['a']", "self.left['a']")])
+def test_a_watch_runs_again_only_when_its_renamed_field_changes(watched, other):
+    _, new = releases(SWAPPED)
+    pair = Pair(new.Desk)
+    pair.call(new.Desk.run, f"{watched} = 3")
+    isolation, watches = pair.follower.isolation, pair.follower.read_sets
+    watches.changed_by(1)
+
+    def run_watch():
+        return msgpack.decode(isolation.watch_work(5)(pair.encode(new.Desk.read, watched), None, isolation.current()))
+
+    assert run_watch() == 3
+    pair.call(new.Desk.run, f"{other} = 4")
+    assert watches.changed_by(1) == b""
+    pair.call(new.Desk.run, f"{watched} = 6")
+    assert (watches.changed_by(1), run_watch()) == ((5).to_bytes(8, "little"), 6)
+
+
+def test_a_repair_takes_the_stored_names():
+    _, new = releases(SWAPPED)
+    pair = Pair(new.Desk)
+
+    pair.commit(*(ADMIN_PREFIX + msgpack.encode(one) for one in (SetRow("left", b"a", b"\3"), SetField("low", b"\4"))))
+
+    assert (dict(pair.state.right), dict(pair.state.left), pair.state.high, pair.state.low) == ({"a": 3}, {}, 4, 2)
+
+
+def test_an_alarm_handler_writes_under_the_stored_names():
+    old, new = releases(SWAPPED)
+    pair = Pair(new.Desk, old.Desk)
+    pair.call(new.Desk.run, "self.alarms.set('soon', 5)")
+
+    assert pair.fire_alarms(0) == pair.fire_alarms(10) == {}  # the first report starts the alarm
+    assert (dict(pair.state.left), pair.state.low) == ({"soon": 7}, 7)
 
 
 # ---- jobs, and the kit ------------------------------------------------------------------------------------------------
