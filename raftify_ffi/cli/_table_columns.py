@@ -50,7 +50,7 @@ class Columns:
     def __init__(
         self, table: StoredField, key: Sequence[str], renames: Mapping[str, str], ignored: Sequence[str]
     ) -> None:
-        """Without `key`, the columns are those of an export."""
+        """Without `key`, the key's columns are named as in an export."""
         self._table = table
         self._key = list(key) or key_columns(table)
         self._has_default_key = not key
@@ -184,7 +184,8 @@ class Columns:
         return found
 
     def _key_item(self, column: _Column, row: Sequence[Any]) -> Any:
-        if (item := self._cell(column, row)) is ABSENT:
+        item = self._cell(column, row)
+        if item is ABSENT or item is None:
             raise InvalidValue(f"column {column.name} is empty, but it has the key; fill it in")
         return item
 

@@ -110,7 +110,7 @@ class Spool:
     def conflicts(self, skipped: int) -> Iterator[Conflict]:
         """Yields what would break `Unique` once all rows after the position `skipped` are stored.
 
-        Afterwards `sharing` has these rows, and those that take a value from a row which the import replaces.
+        Afterwards `sharing` has these rows, and each row that takes a value from a row which the import replaces.
         """
         database = self._database
         for name, fields, number, holder, holder_number in database.execute(_HOLDERS):

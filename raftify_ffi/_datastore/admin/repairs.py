@@ -109,7 +109,7 @@ class Preview(msgspec.Struct):
     #: Why a restored row breaks a constraint.
     violations: dict[int, str] = {}
     claims: list[Claim] = []
-    #: The bytes that the rows add to the state, and those that the quota has left, or None if none is enforced.
+    #: The bytes that the rows add to the state, and the room under the quota, or None if none is enforced.
     growth: float = 0
     room: int | None = None
 

@@ -167,9 +167,10 @@ async def test_each_way_of_writing_a_file_gives_the_same_rows(club, load, monkey
         (json.dumps(OBJECTS)[:-1], "item 2: invalid JSON in line 1: expected a comma or the end"),
         ('[\n{"id": 1,,}]', "item 1: invalid JSON in line 2, character 10"),
         (json.dumps({"count": 2, "results": OBJECTS}), "If the rows are in results, extract that array"),
+        ('[{"id": null}]', "item 1: column id is empty"),
         ("[[1, 2]]", "item 1: expected an object"),
     ],
-    ids=range(27),
+    ids=range(28),
 )
 async def test_a_mistake_or_an_ambiguity_is_named_before_anything_is_written(club, load, text, message):
     assert message in failure(await load(text), ExitCode.USAGE)
