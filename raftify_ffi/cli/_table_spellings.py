@@ -65,7 +65,7 @@ class Numbers:
         text = text.replace("\u2212", "-")
         marks = [mark for mark in self._marks if len(text) <= _MAX_DIGITS and _NUMBERS[mark].fullmatch(text)]
         if not marks:
-            raise InvalidValue(f"expected a number such as 1234{self._marks[0]}5, without a unit")
+            raise InvalidValue("expected a number in plain digits, without a unit")
 
         separator = "," if "," in text else "." if "." in text else None
         if len(marks) == 1:
