@@ -218,8 +218,8 @@ class _FieldMerger:
             elif entry in self._retired:
                 self._note(
                     Edit.CHANGED,
-                    f"{place} is retired, but the previous release has no default for new rows (first deploy a release "
-                    "that gives it one, and let that run a command)",
+                    f"{place} is retired, but has no constant default, which older releases need for new rows (first "
+                    "deploy a release that gives it one, and let that run a command)",
                 )
             else:
                 self._note(Edit.CHANGED, f"{place} was removed, but has no constant default")
