@@ -1675,6 +1675,11 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
  * "transfer" or "done".
  *
+ * After raftify_erase there is "erasure":{"index", "waiting_for", "absent", "obstacles", "saved_states",
+ * "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" those of them that this
+ * node cannot reach. "obstacles" says by member why it cannot continue, and "saved_states" lists the files that remain in
+ * its `backups/`. If "has_store_files" is true, the state machine is durable, and must erase its own files.
+ *
  * The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
  *
  * out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.
@@ -1683,7 +1688,10 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * Threads: any, also inside a callback. Blocks: no. Errors: INVALID_ARGUMENT, FORKED, INTERNAL.
  *   Since: 0.1.0.
  */
-raftify_status raftify_node_status(struct raftify_node *node, char **out, size_t *len, struct raftify_error **error);
+raftify_status raftify_node_status(struct raftify_node *node,
+                                   char **out,
+                                   size_t *len,
+                                   struct raftify_error **error);
 
 /**
  * Sets the minimum severity of future RAFTIFY_EVENT_LOG records. The level names are the same as for
@@ -3059,6 +3067,43 @@ raftify_status raftify_client_repair(struct raftify_client *client,
                                      uint64_t source,
                                      int64_t timeout_ms,
                                      struct raftify_error **error);
+
+/**
+ * Removes deleted and overwritten data from every member's log and snapshots, while the cluster serves. The results that
+ * sessions keep for retries are dropped too, so such a retry fails with RAFTIFY_ERR_RESULT_LOST. COMPLETION: the erasure is
+ * committed, and `data` is {"index":N}. It continues even if nodes crash, and "erasure" in raftify_node_status shows its
+ * progress.
+ *
+ * The request fails with RAFTIFY_ERR_MEMBERSHIP if the state machine has no snapshots, or if a connected member runs an
+ * older release.
+ *
+ * delete_saved_states: unless it is 0, the members also delete the states that they have saved in `backups/`.
+ * skip_archiver: unless it is 0, they delete entries that an archiver has yet to read, instead of waiting for it.
+ * token, timeout_ms, error: as for raftify_propose.
+ * Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+ *   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.10.0.
+ */
+raftify_status raftify_erase(struct raftify_node *node,
+                             uint64_t token,
+                             uint32_t delete_saved_states,
+                             uint32_t skip_archiver,
+                             int64_t timeout_ms,
+                             struct raftify_error **error);
+
+/**
+ * Like raftify_erase, but for a client.
+ *
+ * token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+ *   30 s.
+ * Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+ *   CLOSED, FORKED. Since: 0.10.0.
+ */
+raftify_status raftify_client_erase(struct raftify_client *client,
+                                    uint64_t token,
+                                    uint32_t delete_saved_states,
+                                    uint32_t skip_archiver,
+                                    int64_t timeout_ms,
+                                    struct raftify_error **error);
 
 /**
  * Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in

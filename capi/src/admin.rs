@@ -1,5 +1,6 @@
 //! Admin requests, each for a node and for a client.
 
+use raftify_engine::erasure::ErasureOptions;
 use raftify_engine::request::{AdminCommand, Request};
 
 use crate::client::{self, ClientHandle};
@@ -204,6 +205,56 @@ pub unsafe extern "C" fn raftify_client_repair(
 ) -> raftify_status {
     // SAFETY: every pointer is NULL or as the preface of the header demands.
     unsafe { client::submit(client, token, timeout_ms, error, || Ok(Request::Admin(AdminCommand::Repair(source)))) }
+}
+
+/// Removes deleted and overwritten data from every member's log and snapshots, while the cluster serves. The results that
+/// sessions keep for retries are dropped too, so such a retry fails with RAFTIFY_ERR_RESULT_LOST. COMPLETION: the erasure is
+/// committed, and `data` is {"index":N}. It continues even if nodes crash, and "erasure" in raftify_node_status shows its
+/// progress.
+///
+/// The request fails with RAFTIFY_ERR_MEMBERSHIP if the state machine has no snapshots, or if a connected member runs an
+/// older release.
+///
+/// delete_saved_states: unless it is 0, the members also delete the states that they have saved in `backups/`.
+/// skip_archiver: unless it is 0, they delete entries that an archiver has yet to read, instead of waiting for it.
+/// token, timeout_ms, error: as for raftify_propose.
+/// Threads: any, also inside a callback. Blocks: no. Immediate errors (no COMPLETION):
+///   INVALID_ARGUMENT, OVERLOADED, CLOSED, FORKED. Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_erase(
+    node: *mut NodeHandle,
+    token: u64,
+    delete_saved_states: u32,
+    skip_archiver: u32,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { requests::submit(node, token, timeout_ms, error, || Ok(erasure(delete_saved_states, skip_archiver))) }
+}
+
+/// Like raftify_erase, but for a client.
+///
+/// token, timeout_ms, error: as for raftify_client_propose, but RAFTIFY_TIMEOUT_DEFAULT is at least
+///   30 s.
+/// Threads: any. Blocks: no. Immediate errors (no COMPLETION): INVALID_ARGUMENT, OVERLOADED,
+///   CLOSED, FORKED. Since: 0.10.0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn raftify_client_erase(
+    client: *mut ClientHandle,
+    token: u64,
+    delete_saved_states: u32,
+    skip_archiver: u32,
+    timeout_ms: i64,
+    error: *mut *mut ErrorObject,
+) -> raftify_status {
+    // SAFETY: every pointer is NULL or as the preface of the header demands.
+    unsafe { client::submit(client, token, timeout_ms, error, || Ok(erasure(delete_saved_states, skip_archiver))) }
+}
+
+fn erasure(delete_saved_states: u32, skip_archiver: u32) -> Request {
+    let options = ErasureOptions { deletes_saved_states: delete_saved_states != 0, skips_archiver: skip_archiver != 0 };
+    Request::Admin(AdminCommand::Erase(options))
 }
 
 /// Stops reporting this node's replaced states. While the members' states differ, a node saves its own state in

@@ -304,6 +304,11 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "waiting_for" lists the members that have not finished. "phase" is this node's step: "snapshot", "backup",
 /// "transfer" or "done".
 ///
+/// After raftify_erase there is "erasure":{"index", "waiting_for", "absent", "obstacles", "saved_states",
+/// "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" those of them that this
+/// node cannot reach. "obstacles" says by member why it cannot continue, and "saved_states" lists the files that remain in
+/// its `backups/`. If "has_store_files" is true, the state machine is durable, and must erase its own files.
+///
 /// The status can be slightly stale. Right after a COMPLETION, its indexes may not have caught up yet.
 ///
 /// out: receives UTF-8 text, NUL-terminated; owned, free with raftify_string_free.

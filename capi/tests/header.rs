@@ -292,6 +292,7 @@ fn the_header_names_the_keys_of_its_json_and_every_role() {
             replaced_states: vec![Default::default()],
             ..Default::default()
         }),
+        erasure: Some(Default::default()),
         repair: Some(RepairStatus {
             index: 1,
             source: 1,

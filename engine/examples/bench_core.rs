@@ -29,6 +29,7 @@ fn identity(id: NodeId, initial: &BTreeMap<NodeId, String>) -> Identity {
         incarnation: None,
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     }

@@ -44,6 +44,7 @@ fn open(dir: &Path, engine: LogEngine) -> Log {
                 incarnation: None,
                 past: Default::default(),
                 archive_position: 0,
+                erased_index: 0,
                 backoff: Default::default(),
                 releases: Default::default(),
             },

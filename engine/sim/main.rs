@@ -19,6 +19,7 @@ mod canaries;
 mod copies;
 mod departures;
 mod doubts;
+mod erasures;
 mod failover;
 mod founding;
 mod fragments;

@@ -23,8 +23,8 @@ pub mod transport;
 pub use raftify_core as core;
 pub use raftify_core::Rng;
 pub use raftify_core::types::{
-    address, budget, cluster, config, credentials, disk, entry, error, machine, prepare, query_turns, releases,
-    request, roll_call, shared_buffer, status, verification, wire,
+    address, budget, cluster, config, credentials, disk, entry, erasure, error, machine, prepare, query_turns,
+    releases, request, roll_call, shared_buffer, status, verification, wire,
 };
 pub(crate) use raftify_core::types::{checksum, key_text, log_state, protobuf_fields};
 

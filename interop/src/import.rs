@@ -251,6 +251,7 @@ fn build(
             incarnation: Some(incarnation),
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         };

@@ -27,7 +27,7 @@ LAYERS = [
     ],
     ["canary", "requests", "verification"],
     ["machine_versions", "snapshot"],
-    ["failover", "prepare", "switch"],
+    ["erasure", "failover", "prepare", "switch"],
     ["core"],
     ["lib"],
 ]

@@ -64,6 +64,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_force_machine_version(n, 1, 2, -2, e);
         raftify_verify(n, 1, -2, e);
         raftify_repair(n, 1, 2, -2, e);
+        raftify_erase(n, 1, 0, 0, -2, e);
         raftify_acknowledge_replaced_states(n, 1, -2, e);
         raftify_digest_done(n, 1, null(), e);
         raftify_snapshot(n, 1, -2, e);
@@ -108,6 +109,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         raftify_client_force_machine_version(c, 1, 2, -2, e);
         raftify_client_verify(c, 1, -2, e);
         raftify_client_repair(c, 1, 2, -2, e);
+        raftify_client_erase(c, 1, 0, 0, -2, e);
         raftify_client_acknowledge_replaced_states(c, 1, -2, e);
         raftify_client_snapshot(c, 1, -2, e);
         raftify_client_set_machine_version(c, 1, 2, -2, e);

@@ -33,6 +33,7 @@ mod consensus;
 mod core;
 mod disk;
 mod divergence;
+mod erasure;
 mod failover;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;

@@ -51,6 +51,7 @@ pub fn log(snapshot: Option<SnapshotMeta>, cluster: (u64, ClusterState), last_in
             cluster_id: String::new(),
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         },

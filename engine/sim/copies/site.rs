@@ -89,6 +89,7 @@ impl Site {
                 incarnation: None,
                 past: Default::default(),
                 archive_position: 0,
+                erased_index: 0,
                 backoff: Default::default(),
                 releases: Default::default(),
             };

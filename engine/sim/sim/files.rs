@@ -82,6 +82,10 @@ impl Files {
         self.by_name.retain(|at, _| at.0 > keep.0 || *at == keep || Some(*at) == spare);
     }
 
+    pub fn remove_before(&mut self, index: u64) {
+        self.by_name.retain(|(at, _), _| *at >= index);
+    }
+
     pub fn keep_only(&mut self, meta: Option<&SnapshotMeta>) {
         self.by_name.retain(|at, _| meta.is_some_and(|meta| name(meta) == *at));
     }

@@ -83,7 +83,7 @@ impl World {
 
     /// Returns the number of entries that some node has and another has not applied yet. For a node
     /// that is down, the entries on its disk count as applied.
-    fn backlog(&self) -> u64 {
+    pub fn backlog(&self) -> u64 {
         let stays = self.hosts.values().filter(|h| !h.retired && !h.lost);
         let at = stays.map(|h| {
             let written = h.disk.synced.last_index();

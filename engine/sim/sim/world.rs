@@ -130,6 +130,7 @@ impl World {
             incarnation: None,
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         };

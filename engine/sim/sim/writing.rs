@@ -2,6 +2,7 @@
 //! writes that are queued meanwhile form the next one.
 
 use raftify_core::types::disk::DiskUsage;
+use raftify_core::types::erasure::ErasureStep;
 use raftify_core::types::log_state::LogWrite;
 use raftify_core::{Error, ErrorCode, Fetch};
 
@@ -107,6 +108,7 @@ impl World {
             self.wake(at);
             return self.after(20 * MILLI, Event::Synced(at));
         }
+        let steps: Vec<ErasureStep> = host.disk.in_flight.iter().filter_map(|write| write.erasure_step).collect();
         let number = host.disk.sync();
         if self.told {
             println!("{:>12.3} node {} has written up to {number}", (now - 1_000_000) as f64 / 1000.0, at.0);
@@ -114,8 +116,26 @@ impl World {
         let upto = host.disk.synced.last_index();
         self.oracle.settles(at.0, &mut life.shadow, upto);
         life.core.written(number);
+        steps.into_iter().for_each(|step| self.take_erasure_step(at, step));
         self.wake(at);
         self.start_write(at);
+    }
+
+    /// Acts like the segment log, whose seal covers all entries (S58, erasure). A step fails as often as a snapshot.
+    fn take_erasure_step(&mut self, at: Place, step: ErasureStep) {
+        let fails = self.draws.disk(at.0).chance(self.profile.snapshot_fails);
+        let host = self.hosts.get_mut(&at.0).expect("a running host");
+        let (core, log) = (&mut host.life.as_mut().expect("a running process").core, &host.disk.synced);
+        match step {
+            _ if fails => core.erasure_step_failed("injected: there is no room".into()),
+            ErasureStep::Seal => core.log_sealed(log.last_index()),
+            ErasureStep::Purge(erasure) => {
+                assert!(log.first_index > erasure.index, "VIOLATION: node {} keeps erased entries (S58)", at.0);
+                host.disk.files.remove_before(erasure.index);
+                core.files_purged(Vec::new());
+                self.count("erasures finished");
+            }
+        }
     }
 
     pub fn fetched(&mut self, at: Place, fetch: Fetch) {

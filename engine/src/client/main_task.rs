@@ -137,6 +137,8 @@ impl MainTask {
                 told.completions(std::mem::take(&mut batch));
             }
         });
+        let acknowledger =
+            tokio::spawn(Arc::clone(&self.context.session).acknowledge_results(Arc::clone(&self.context.cluster)));
         let mut inputs = Vec::new();
         loop {
             tokio::select! {
@@ -158,6 +160,7 @@ impl MainTask {
                 },
             }
         }
+        acknowledger.abort();
         // Stop accepting requests. Any that were accepted but not yet handled also complete with `Closed`.
         inbox.close();
         while let Ok(heard) = heard.try_recv() {

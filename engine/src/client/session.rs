@@ -12,9 +12,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempts::attempts;
 use super::call::ClientCall;
@@ -24,7 +25,7 @@ use super::session_window::{CommandSlot, Open};
 use super::single_attempt::attempt;
 use super::timing::{SESSION_CLOSE_TIMEOUT, SESSION_OPEN_GRACE};
 use crate::error::{Committed, Error, ErrorCode, Result};
-use crate::request::{Reply, Request, Token};
+use crate::request::{ACKNOWLEDGEMENT_INTERVAL, InSession, Reply, Request, Token};
 use crate::sys::locks::lock;
 
 /// The result of opening a session, or `None` while it is in progress.
@@ -157,6 +158,34 @@ impl Session {
         let _ = woken.await;
         let result = outcome.borrow().clone();
         result.unwrap_or_else(|| Err(Error::not_done(ErrorCode::Closed, "the client was closed before this was sent")))
+    }
+
+    /// Returns the acknowledgement that the session would send, if it is open and has no outstanding command.
+    fn acknowledgement(&self) -> Option<InSession> {
+        let SessionState::Open(open) = &*lock(&self.state) else { return None };
+        let window = lock(&open.window);
+        let is_idle = window.outstanding.is_empty() && window.next > 1;
+        is_idle.then(|| InSession::acknowledgement(open.session, window.first_open()))
+    }
+
+    /// Lets the nodes drop the results that this client has received, whenever it is idle. It never returns.
+    pub(super) async fn acknowledge_results(self: Arc<Self>, cluster: Arc<Cluster>) {
+        let (mut previous, mut acknowledged) = (None, None);
+        loop {
+            sleep(ACKNOWLEDGEMENT_INTERVAL).await;
+            let current = self.acknowledgement();
+            let was_idle = std::mem::replace(&mut previous, current) == current;
+            let Some(place) = current.filter(|_| was_idle && current != acknowledged) else { continue };
+
+            let (request, progress) = (Request::ProposeInSession(place, Bytes::new()), Progress::default());
+            let call = ClientCall::Harmless(&request);
+            let deadline = Instant::now() + ACKNOWLEDGEMENT_INTERVAL;
+            let result = timeout_at(deadline, attempts(&cluster, &call, Some(deadline), &progress, None)).await;
+            // That is the session table's reply to a command that it skips.
+            if matches!(result, Ok(Err(error)) if error.code == ErrorCode::SessionExpired) {
+                acknowledged = current;
+            }
+        }
     }
 
     /// Closes the session on the cluster if that can be done quickly. Otherwise it eventually expires there.

@@ -37,6 +37,7 @@ impl Ledger {
                 self.results.remove(session);
                 Ok(Reply::Done)
             }
+            Request::ProposeInSession(InSession { sequence: 0, .. }, data) if data.is_empty() => Err(expired()),
             Request::ProposeInSession(InSession { session, sequence, first_open, .. }, _) => {
                 assert!(*sequence >= *first_open && *sequence < first_open + WINDOW, "{request:?}");
                 assert!(*sequence > 0);

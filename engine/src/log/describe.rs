@@ -46,6 +46,7 @@ pub(super) fn describe(entry: &Entry) -> Option<String> {
         EntryKind::Slice => "hash a slice of the state".into(),
         EntryKind::CheckReport => "record a comparison of the states".into(),
         EntryKind::Verify => "start a comparison of the states".into(),
+        EntryKind::Erase => "erase deleted data".into(),
     })
 }
 

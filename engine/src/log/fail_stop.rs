@@ -29,6 +29,12 @@ pub(crate) trait Store: Send {
     /// Writes all of `writes` atomically, in one transaction with one sync.
     fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure>;
 
+    /// See [`LogWriter::seal`].
+    fn seal(&mut self) -> Result<u64, Failure>;
+
+    /// See [`LogWriter::purge`].
+    fn purge(&mut self) -> Result<(), Failure>;
+
     /// Writes the clean-shutdown marker.
     fn mark_clean(&mut self) -> Result<()>;
 
@@ -50,25 +56,12 @@ impl<S: Store> FailStop<S> {
         FailStop { store, lock, poison: None }
     }
 
-    fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure> {
-        self.lock.keep()?;
-        self.store.commit(writes)
-    }
-}
-
-impl<S: Store> LogWriter for FailStop<S> {
-    fn undeleted_bytes(&self) -> u64 {
-        self.store.undeleted_bytes()
-    }
-
-    fn write(&mut self, writes: &[LogWrite]) -> Result<()> {
+    fn change<T>(&mut self, change: impl FnOnce(&mut S) -> Result<T, Failure>) -> Result<T> {
         if let Some(error) = &self.poison {
             return Err(error.clone());
         }
-        if writes.is_empty() {
-            return Ok(());
-        }
-        self.commit(writes).map_err(|failure| match failure {
+        let changed = self.lock.keep().map_err(Failure::Broken).and_then(|()| change(&mut self.store));
+        changed.map_err(|failure| match failure {
             Failure::Refused(error) => error,
             Failure::Broken(mut error) => {
                 if error.code == ErrorCode::DiskFull {
@@ -79,6 +72,24 @@ impl<S: Store> LogWriter for FailStop<S> {
                 error
             }
         })
+    }
+}
+
+impl<S: Store> LogWriter for FailStop<S> {
+    fn undeleted_bytes(&self) -> u64 {
+        self.store.undeleted_bytes()
+    }
+
+    fn write(&mut self, writes: &[LogWrite]) -> Result<()> {
+        self.change(|store| if writes.is_empty() { Ok(()) } else { store.commit(writes) })
+    }
+
+    fn seal(&mut self) -> Result<u64> {
+        self.change(S::seal)
+    }
+
+    fn purge(&mut self) -> Result<()> {
+        self.change(S::purge)
     }
 }
 

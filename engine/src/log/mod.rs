@@ -12,6 +12,8 @@ pub mod chunk;
 #[cfg(test)]
 mod crash_tests;
 mod describe;
+#[cfg(test)]
+mod erasure_tests;
 mod fail_stop;
 pub(crate) mod files;
 #[cfg(any(test, feature = "fuzzing"))]

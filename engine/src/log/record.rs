@@ -169,6 +169,8 @@ struct IdentityBody {
     left_behind: BTreeMap<u64, String>,
     #[prost(btree_map = "uint64, string", tag = "12")]
     peers: BTreeMap<u64, String>,
+    #[prost(uint64, tag = "13")]
+    erased_index: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -350,6 +352,7 @@ pub(crate) fn encode_identity(identity: &Identity) -> Vec<u8> {
         left_behind: identity.past.left_behind.clone(),
         peers: identity.past.peers.clone(),
         archive_position: identity.archive_position,
+        erased_index: identity.erased_index,
         backoff: Some(identity.backoff).filter(|levels| levels.revision > 0),
         releases: Some(identity.releases.clone()).filter(|record| *record != ReleaseRecord::default()),
     };
@@ -369,8 +372,19 @@ pub(crate) fn decode_identity(value: &[u8]) -> Result<Identity, Fault> {
         Past { starts: body.starts, went_back: body.went_back, left_behind: body.left_behind, peers: body.peers };
     let backoff = body.backoff.unwrap_or_default();
     let releases = body.releases.unwrap_or_default();
-    let IdentityBody { node_id, digest, cluster_id, archive_position, .. } = body;
-    Ok(Identity { node_id, directory, digest, cluster_id, incarnation, past, archive_position, backoff, releases })
+    let IdentityBody { node_id, digest, cluster_id, archive_position, erased_index, .. } = body;
+    Ok(Identity {
+        node_id,
+        directory,
+        digest,
+        cluster_id,
+        incarnation,
+        past,
+        archive_position,
+        erased_index,
+        backoff,
+        releases,
+    })
 }
 
 pub(crate) fn encode_cluster(record: &ClusterRecord) -> Vec<u8> {
@@ -592,6 +606,7 @@ mod tests {
                 peers: BTreeMap::from([(2, "new:2".into())]),
             },
             archive_position: 12,
+            erased_index: 9,
             backoff: BackoffLevels { revision: 5, speed: 2, priority: 1, last_cause: 2, last_delay_ms: 80 },
             releases: ReleaseRecord { order: vec![4, 7], state_release: 7, ..ReleaseRecord::default() },
         };

@@ -21,6 +21,7 @@ pub(super) fn identity(node_id: u64) -> Identity {
         incarnation: None,
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     }

@@ -17,6 +17,16 @@ pub trait LogWriter: Send {
     /// case the batch can be retried, and writes without entries, such as compactions, still succeed.
     fn write(&mut self, writes: &[LogWrite]) -> Result<(), Error>;
 
+    /// Prepares [`Self::purge`], and returns the index up to which the log must be compacted before that.
+    fn seal(&mut self) -> Result<u64>;
+
+    /// Removes every byte of the entries that were compacted or replaced from the log's files (S58, erasure). Entries
+    /// that were appended after the seal may remain.
+    ///
+    /// If either step fails for lack of room, the log stays usable. An error that leaves it in doubt also fails every
+    /// later write.
+    fn purge(&mut self) -> Result<()>;
+
     /// The size of the compacted files that could not be deleted. They remain until the log is opened again.
     fn undeleted_bytes(&self) -> u64 {
         0

@@ -348,6 +348,7 @@ impl Driver {
         for state in opened.replaced_states {
             driver.core.report_replaced_state(state);
         }
+        driver.core.report_saved_states(opened.saved_states);
         if let Some(probe) = driver.core.own_probe() {
             driver.transport.probe(probe);
         }
@@ -516,6 +517,7 @@ impl Driver {
             self.core.note_partial_message(peer);
         }
         self.core.tick();
+        self.core.acknowledge_results();
         if self.phase.is_retiring() {
             self.core.transfer_before_close(false);
         }
@@ -552,8 +554,9 @@ impl Driver {
 
     /// Tells the core how far the log streams have read. A node that is low on space keeps nothing for them.
     fn keep_log_for_archivers(&mut self) {
-        let next_index = self.transport.lowest_log_cursor().filter(|_| self.core.disk.state() == DiskState::Ok);
-        self.core.archived_index = next_index.map(|index| index.saturating_sub(1));
+        let cursor = self.transport.lowest_log_cursor().filter(|_| self.core.disk.state() == DiskState::Ok);
+        self.core.archived_index = cursor.map(|(next_index, _)| next_index.saturating_sub(1));
+        self.core.is_archiver_starting = cursor.is_some_and(|(_, is_starting)| is_starting);
     }
 
     /// A repeated close keeps the timeout of the first.

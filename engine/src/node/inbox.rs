@@ -17,6 +17,7 @@ use crate::budget::Charge;
 use crate::core::SnapshotFile;
 use crate::disk::DiskUsage;
 use crate::entry::Entry;
+use crate::erasure::Erasure;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::LostFile;
 use crate::machine::{BatchTime, MachineAnswer, Outcome};
@@ -115,6 +116,12 @@ pub(crate) enum Input {
     FilesChecked(Box<LostFiles>),
     /// A write has found no room, for this reason. The log thread repeats it.
     WriteRefused(String),
+    /// The steps of an erasure: the log's result of the first, its part of the second, and the end of that with the saved
+    /// states that remain (S58, erasure).
+    LogSealed(u64),
+    LogPurged(Erasure),
+    FilesPurged(Vec<String>),
+    ErasureStepFailed(Error),
     Panicked(String),
     Close(Duration),
     /// Runs a function on the driver, as if it were the requests with these tokens. Tests use it to

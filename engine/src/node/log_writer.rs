@@ -13,6 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::durations::Histograms;
 use super::inbox::Input;
+use crate::erasure::ErasureStep;
 use crate::log::{LogWrite, LogWriter, awaits_room};
 use crate::tasks::TaskOutcome;
 
@@ -37,6 +38,15 @@ fn take_batch(waiting: &mut Vec<LogWrite>) -> Vec<LogWrite> {
     std::mem::replace(waiting, rest)
 }
 
+/// If the step has broken the log, the next write stops the node.
+fn take_erasure_step(log: &mut dyn LogWriter, step: ErasureStep) -> Input {
+    let done = match step {
+        ErasureStep::Seal => log.seal().map(Input::LogSealed),
+        ErasureStep::Purge(erasure) => log.purge().map(|()| Input::LogPurged(erasure)),
+    };
+    done.unwrap_or_else(Input::ErasureStepFailed)
+}
+
 /// Writes everything that is queued as one transaction with one sync. Writes that arrive meanwhile form the next
 /// transaction (group commit). Closes the log once the queue is closed and empty.
 pub(super) fn write_log(
@@ -56,6 +66,9 @@ pub(super) fn write_log(
                     durations.sync.observe(begun.elapsed());
                     // A driver that has stopped no longer listens, but its last write may mark the directory.
                     let _ = tell.send(Input::Written(last));
+                    for step in batch.iter().filter_map(|write| write.erasure_step) {
+                        let _ = tell.send(take_erasure_step(&mut *log, step));
+                    }
                     batch = take_batch(&mut waiting);
                 }
                 Err(error) if awaits_room(&error) => {
@@ -95,6 +108,14 @@ mod tests {
     struct Recorder(Sender<Vec<u64>>);
 
     impl LogWriter for Recorder {
+        fn seal(&mut self) -> Result<u64> {
+            panic!("this test erases nothing")
+        }
+
+        fn purge(&mut self) -> Result<()> {
+            panic!("this test erases nothing")
+        }
+
         fn write(&mut self, writes: &[LogWrite]) -> Result<()> {
             self.0.send(writes.iter().map(|write| write.number).collect()).unwrap();
             let fails = writes.iter().any(|write| write.number == 4);

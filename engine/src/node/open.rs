@@ -19,7 +19,7 @@ use crate::log::{
     DirectoryLock, Identity, LogOptions, LogReader, LogState, LogWriter, NewLog, SnapshotMeta, open_or_create,
 };
 use crate::log_state::LogWrite;
-use crate::snapshots::{SnapshotDir, replaced};
+use crate::snapshots::{SnapshotDir, replaced, saved_states};
 use crate::status::Event;
 use crate::sys::paths;
 use crate::sys::random::{random_u64, random_uid};
@@ -64,6 +64,8 @@ pub(super) struct Opened {
     pub digest_notes: Vec<u8>,
     /// The catch-up backups that no operator has acknowledged (S33, catch-up backups).
     pub replaced_states: Vec<ReplacedState>,
+    /// The paths of all states in `backups/`.
+    pub saved_states: Vec<String>,
     pub disk_usage: DiskUsage,
 }
 
@@ -266,6 +268,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
             incarnation: None,
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         };
@@ -357,6 +360,7 @@ pub(super) fn open(options: &NodeOptions) -> Result<Opened> {
         digest_notes: outcomes.read(),
         outcomes,
         replaced_states: replaced::list(&dir)?,
+        saved_states: saved_states::list(&dir)?,
         disk_usage: super::threads::measure(&dir),
         directory: dir,
     })
@@ -475,6 +479,7 @@ mod tests {
                 incarnation: named.cluster.incarnation(),
                 past: Default::default(),
                 archive_position: 0,
+                erased_index: 0,
                 backoff: Default::default(),
                 releases: Default::default(),
             },

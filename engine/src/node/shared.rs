@@ -59,6 +59,7 @@ impl NodeShared {
             outvoted: None,
             verification: None,
             repair: None,
+            erasure: None,
             release: None,
             security: Some(opened.security.status()),
             certificate_expires: None,

@@ -257,6 +257,11 @@ impl SnapshotFiles {
         Ok(())
     }
 
+    pub fn remove_before(&self, index: u64) -> Result<()> {
+        self.dir.remove_before(index)?.give_back_aside();
+        Ok(())
+    }
+
     /// Verifies a snapshot on a separate thread, and calls `damaged` if it is corrupt. The thread sleeps most of
     /// the time, to leave disk bandwidth for the log.
     pub fn check(&self, meta: SnapshotMeta, damaged: impl FnOnce(Error) + Send + 'static) {

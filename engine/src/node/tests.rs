@@ -25,6 +25,14 @@ struct Hangs {
 }
 
 impl LogWriter for Hangs {
+    fn seal(&mut self) -> Result<u64> {
+        self.log.seal()
+    }
+
+    fn purge(&mut self) -> Result<()> {
+        self.log.purge()
+    }
+
     fn write(&mut self, writes: &[LogWrite]) -> Result<()> {
         let is_lost =
             |write: &LogWrite| write.entries.iter().flat_map(|run| run.iter()).any(|entry| entry.data == "lost");

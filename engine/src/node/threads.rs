@@ -18,11 +18,12 @@ use super::log_writer::write_log;
 use super::snapshot_io::SnapshotFiles;
 use crate::core::Fetch;
 use crate::disk::DiskUsage;
+use crate::erasure::Erasure;
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::files::LOG_DIR;
 use crate::log::outcome_files::{Page, clear_suspect};
 use crate::log::{LogReader, LogWrite, SnapshotMeta};
-use crate::snapshots::{SnapshotDir, replaced};
+use crate::snapshots::{SnapshotDir, replaced, saved_states};
 use crate::sys::space::disk_space;
 use crate::sys::threads;
 use crate::tasks::TaskOutcome;
@@ -36,6 +37,8 @@ pub(super) enum Work {
     /// Checks the log's files, and the file of this snapshot.
     CheckFiles(Option<Arc<SnapshotMeta>>),
     Update(FileUpdate),
+    /// Deletes what an erasure covers in this node's directory, apart from the log.
+    Purge(PathBuf, Erasure),
 }
 
 /// A change to the node's files that nothing waits for. If it fails, it is repeated with each measurement of the disk,
@@ -161,8 +164,19 @@ fn do_work(
                 let _ = tell.send(Input::FilesChecked(Box::new(lost)));
             }
             Work::Update(update) => attempt(update, &mut failed),
+            Work::Purge(directory, erasure) => {
+                let purged = purge(files, &directory, erasure);
+                let _ = tell.send(purged.map_or_else(Input::ErasureStepFailed, Input::FilesPurged));
+            }
         }
     }
+}
+
+/// Returns the saved states that remain.
+fn purge(files: &SnapshotFiles, directory: &Path, erasure: Erasure) -> Result<Vec<String>> {
+    files.remove_before(erasure.index)?;
+    saved_states::delete_before(directory, erasure.saved_states_index)?;
+    saved_states::list(directory)
 }
 
 // Measures the disk of a node's directory (S38, disk space).

@@ -60,6 +60,7 @@ fn open_log(directory: &Path, engine: LogEngine) -> OpenedLog {
         incarnation: Some(Uid(7)),
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     };

@@ -265,6 +265,7 @@ fn build(
             incarnation: Some(number),
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         };

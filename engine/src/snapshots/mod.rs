@@ -23,6 +23,7 @@ mod incoming;
 mod reader;
 mod readers;
 pub(crate) mod replaced;
+pub(crate) mod saved_states;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -230,14 +231,31 @@ impl SnapshotDir {
         older.retain(|(_, index)| Some(*index) != spare);
         let mut removed = Removed::default();
         for (path, _) in older {
-            let done = self.readers.while_none_begins(&path, |read| match read {
-                true => remove_name(&path),
-                false => removed.take(&path),
-            });
-            done.map_err(|e| not_removed(&path, &e))?;
+            self.remove_file(&path, &mut removed)?;
         }
         self.prune_received(keep.index, &mut removed)?;
         Ok(removed)
+    }
+
+    /// Durably removes every snapshot from before `index`, complete or not (S58, erasure).
+    pub fn remove_before(&self, index: u64) -> Result<Removed> {
+        let mut removed = Removed::default();
+        let files = self.files(WHOLE)?.into_iter().chain(self.files(UNFINISHED)?);
+        for (path, _) in files.filter(|(_, of)| *of < index) {
+            self.remove_file(&path, &mut removed)?;
+        }
+        self.prune_received(index.saturating_sub(1), &mut removed)?;
+        self.sync()?;
+        Ok(removed)
+    }
+
+    /// Removes a file. Its readers can finish.
+    fn remove_file(&self, path: &Path, removed: &mut Removed) -> Result<()> {
+        let done = self.readers.while_none_begins(path, |read| match read {
+            true => remove_name(path),
+            false => removed.take(path),
+        });
+        done.map_err(|e| not_removed(path, &e))
     }
 
     /// Removes partly received snapshots that are not newer than `index`.

@@ -1,7 +1,6 @@
 //! The markers of catch-up backups that no operator has acknowledged (S33, catch-up backups). A marker is an empty
 //! file next to its backup, so it can be removed on a full disk, and it stays if the backup is moved away.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::error::{Error, Result};
@@ -13,13 +12,7 @@ const MARKER: &str = "unacknowledged";
 
 /// Returns the unacknowledged backups in a node's directory, oldest first.
 pub(crate) fn list(node_directory: &Path) -> Result<Vec<ReplacedState>> {
-    let directory = node_directory.join("backups");
-    let files = match std::fs::read_dir(&directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
-        Ok(files) => files,
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
-        Err(e) => return Err(Error::io(&directory, "list the backups", &e)),
-    };
-    let markers = files.iter().map(|file| file.path()).filter(|path| path.extension().is_some_and(|e| e == MARKER));
+    let markers = super::saved_states::files(node_directory, MARKER)?.into_iter();
     let mut found: Vec<_> =
         markers.filter_map(|marker| ReplacedState::of_backup(&marker.with_extension(super::WHOLE))).collect();
     found.sort_by_key(|state| state.index);

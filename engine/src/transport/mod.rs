@@ -257,8 +257,8 @@ impl Transport {
         std::mem::take(&mut *lock(&self.local.shared.partial_senders)).into_iter()
     }
 
-    /// The lowest index that an open log stream has last asked for.
-    pub fn lowest_log_cursor(&self) -> Option<u64> {
+    /// The lowest index that an open log stream has last asked for, and whether any has only asked where the log ends.
+    pub fn lowest_log_cursor(&self) -> Option<(u64, bool)> {
         self.local.shared.log_cursors.lowest()
     }
 

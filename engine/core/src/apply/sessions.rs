@@ -41,7 +41,7 @@ use crate::types::request::{InSession, SESSION_WINDOW};
 /// The maximum number of completed commands that are remembered, across all sessions. It is part of the
 /// protocol.
 const COMMANDS: usize = 256 << 10;
-/// Results up to this size are stored in their command's record, and are never evicted.
+/// Results up to this size are stored in their command's record, and only an erasure drops them.
 const INLINE_BYTES: usize = 14;
 /// The maximum number of skipped entries that are remembered, for a state machine that is behind the
 /// snapshot. The list is part of the snapshot.
@@ -201,6 +201,8 @@ pub(crate) struct Sessions {
     commands: usize,
     results: ResultIndex<CommandName>,
     max_result_bytes: usize,
+    /// The results of the commands before this index are not kept (S58, erasure).
+    erased_index: u64,
     /// The index up to which every entry has its verdict.
     at: u64,
     /// The indexes of skipped commands, ascending. The list is complete from `passed_from` on.
@@ -218,6 +220,7 @@ impl Sessions {
             commands: 0,
             results: ResultIndex::default(),
             max_result_bytes: to_size(DEFAULT_MAX_CACHED_RESULT_BYTES),
+            erased_index: 0,
             at,
             passed: VecDeque::new(),
             passed_from: 0,
@@ -233,6 +236,26 @@ impl Sessions {
     pub fn limit_results(&mut self, bytes: u64) {
         self.max_result_bytes = to_size(bytes);
         self.evict_results();
+    }
+
+    /// Drops the results of the commands before `index`, including those that are still on their way. The commands stay,
+    /// so their retries are still skipped.
+    pub fn erase_results(&mut self, index: u64) {
+        if index <= self.erased_index {
+            return;
+        }
+        self.erased_index = index;
+        for done in self.open.values_mut().flat_map(|session| &mut session.done) {
+            if done.index < index && done.result != KnownResult::Pending {
+                let_go(&mut self.results, done);
+                done.result.evict();
+            }
+        }
+    }
+
+    /// Whether the session still has commands below `first_open`.
+    pub fn has_commands_below(&self, session: u64, first_open: u64) -> bool {
+        self.open.get(&session).and_then(|session| session.done.front()).is_some_and(|done| done.sequence < first_open)
     }
 
     /// The index up to which every entry has its verdict.
@@ -415,6 +438,9 @@ impl Sessions {
         let of = self.open.get_mut(&name.0).and_then(|session| session.command_mut(name.1));
         let Some(done) = of.filter(|done| done.index == index && done.result == KnownResult::Pending) else { return };
         done.result = result;
+        if index < self.erased_index {
+            done.result.evict();
+        }
         if let Some(bytes) = done.result.evictable_bytes() {
             self.results.insert(index, bytes, name);
             self.evict_results();

@@ -289,3 +289,48 @@ fn a_table_that_names_anything_twice_is_refused() {
         assert_eq!(Sessions::decode(&table, 4096, 9).is_ok(), whole, "{story}");
     }
 }
+
+#[test]
+fn s58_an_erasure_drops_earlier_results_and_keeps_their_commands() {
+    let (mut sessions, _) = table();
+    let outcomes: [Outcome; 3] = [Ok(b"secret".to_vec()), Ok(b"secret".repeat(9)), Err("secret".into())];
+    for (sequence, outcome) in (1..).zip(&outcomes) {
+        sessions.decide(10 + sequence, TERM, place(10, sequence, 1));
+        sessions.record_result(10 + sequence, (10, sequence), Some(outcome));
+    }
+    sessions.reject(14, TERM, place(10, 4, 1), &Rejection::new(ErrorCode::QuotaExceeded, "secret").encode());
+    sessions.decide(15, TERM, place(10, 5, 1));
+    sessions.decide(17, TERM, place(10, 6, 1));
+    let has_secret = |sessions: &Sessions| sessions.encode().windows(6).any(|bytes| bytes == b"secret");
+    assert!(has_secret(&sessions));
+
+    sessions.erase_results(16);
+    sessions.record_result(15, (10, 5), Some(&outcomes[1]));
+    sessions.record_result(17, (10, 6), Some(&Ok(b"later".to_vec())));
+
+    assert!(!has_secret(&sessions));
+    assert_eq!(sessions.result_bytes(), 0);
+    for (index, sequence) in (18..).zip([1, 2, 3, 5]) {
+        let lost = SessionVerdict::Again(EarlierApply::Lost { index: 10 + sequence });
+        assert_eq!(sessions.decide(index, TERM, place(10, sequence, 1)), lost);
+    }
+    let Some(EarlierApply::Rejected(rejection)) = sessions.outcome((10, 4)) else { panic!("it stays rejected") };
+    assert_eq!(rejection.error().code, ErrorCode::QuotaExceeded);
+    assert!(matches!(sessions.outcome((10, 6)), Some(EarlierApply::Known { .. })));
+}
+
+#[test]
+fn an_acknowledgement_drops_the_results_and_is_not_applied() {
+    let (mut sessions, _) = table();
+    sessions.decide(11, TERM, place(10, 1, 1));
+    sessions.record_result(11, (10, 1), Some(&Ok(b"secret".to_vec())));
+    assert!(sessions.has_commands_below(10, 2));
+
+    let acknowledgement = InSession::acknowledgement(10, 2);
+    assert_eq!(sessions.forecast(acknowledgement), Forecast::Skipped);
+    assert_eq!(sessions.decide(12, TERM, acknowledgement), SessionVerdict::Past);
+
+    assert!(!sessions.has_commands_below(10, 2));
+    assert_eq!(sessions.decide(13, TERM, place(10, 1, 1)), SessionVerdict::Past);
+    assert_eq!(sessions.decide(14, TERM, place(10, 2, 2)), SessionVerdict::Apply);
+}

@@ -5,6 +5,7 @@ use prost::Message as _;
 use super::Core;
 use super::propose::Proposed;
 use super::settings::after_setting;
+use crate::erasure::plan_erasure;
 use crate::machine_versions::{check_no_alarm, refused};
 use crate::own_entries::Planned;
 use crate::repair::request::repair_rejected;
@@ -41,6 +42,7 @@ impl Core {
                 self.prepare.plan_quota(&self.local, bytes)?
             }
             AdminCommand::Verify => plan_verify(&self.local, &self.peers)?,
+            AdminCommand::Erase(options) => plan_erasure(&self.local, &self.peers, options)?,
             AdminCommand::Repair(_) if !self.takes_proposals() => Planned::Later,
             AdminCommand::Repair(source) => {
                 let finished = self.repairs.last_finished(&self.local, &self.consensus, &self.pipeline, source);
@@ -67,6 +69,10 @@ impl Core {
                 Some(Ok(Reply::committed_at(index)))
             }
             EntryKind::Repair => Some(self.apply_repair(entry).map(|()| Reply::committed_at(index))),
+            EntryKind::Erase => {
+                self.apply_erasure(entry);
+                Some(Ok(Reply::committed_at(index)))
+            }
             _ => None,
         }
     }

@@ -10,6 +10,7 @@ mod copies;
 mod departures;
 mod divergence;
 mod doubts;
+mod erasure;
 mod forward;
 mod graceful_stop;
 mod handover;
@@ -47,6 +48,7 @@ use crate::consensus::Consensus;
 use crate::disk::Disk;
 use crate::divergence::compare::Divergence;
 use crate::divergence::doubts::Doubts;
+use crate::erasure::Erasures;
 use crate::failover::Failover;
 use crate::library_format::FormatProposal;
 use crate::local::Local;
@@ -116,6 +118,7 @@ pub struct Core {
     pub(crate) switch: Switch,
     pub(crate) announced_checks: AnnouncedChecks,
     pub(crate) snapshots: Snapshots,
+    pub(crate) erasures: Erasures,
 
     pub(crate) peers: PeerTable,
     /// Whether the next poll sends this node's reports.
@@ -146,6 +149,8 @@ pub struct Core {
     /// Set by the driver while clients follow the log: the index up to which all of them have read it. Compaction spares
     /// later entries, up to the limit on the bytes of trailing log.
     pub archived_index: Option<u64>,
+    /// Set by the driver while such a client has only asked where the log ends, and may still go back.
+    pub is_archiver_starting: bool,
     /// Set by the host while a client waits for a streamed backup that includes this index.
     pub backup_wanted: Option<u64>,
     /// The driver passes it measurements and reports.

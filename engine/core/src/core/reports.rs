@@ -74,6 +74,7 @@ impl Core {
             archive_position: archive_position.index(),
             dropped_index: dropped.index,
             dropped_in_term: dropped.leader_term,
+            erasure: Some(Box::new(self.erasure_report())),
             ..MemberReport::default()
         };
 

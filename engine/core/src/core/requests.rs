@@ -13,6 +13,13 @@ impl Core {
         self.requests.refuse_unsent_calls(&self.local, &self.consensus, &self.peers, is_call);
     }
 
+    /// Lets the nodes drop the results that this node's idle application has received. Call it on every tick.
+    pub fn acknowledge_results(&mut self) {
+        if self.local.not_serving().is_none() && self.follows_log() && !self.is_stopping() && !self.is_closing() {
+            self.requests.acknowledge_results(&self.local, &self.pipeline);
+        }
+    }
+
     /// Completes the requests whose deadline has passed.
     pub fn expire(&mut self) {
         let follows_log = self.follows_log();

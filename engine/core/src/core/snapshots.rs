@@ -23,7 +23,8 @@ impl Core {
     /// Notes how far this node's archivers have read, and stores what it knows about all of them.
     pub(super) fn update_archive_position(&mut self) {
         let position = &mut self.snapshots.archive_position;
-        if let Some(index) = self.archived_index {
+        let may_go_back = self.is_archiver_starting && position.needs_log(&self.consensus);
+        if let Some(index) = self.archived_index.filter(|_| !may_go_back) {
             // A client can ask for any index.
             position.advance_to(index.min(self.consensus.commit_index()));
         }

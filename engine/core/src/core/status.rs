@@ -8,6 +8,7 @@ use super::Core;
 use crate::canary::canary_status;
 use crate::compatibility::{switch_blocker, switch_check_index};
 use crate::consensus::Consensus;
+use crate::erasure::erasure_status;
 use crate::library_format::format_status;
 use crate::local::Local;
 use crate::peers::bootstrap::founders_without_version;
@@ -186,6 +187,7 @@ impl Core {
             outvoted: self.local.identity.releases.outvoted.clone().filter(|_| !self.local.has_invalid_state()),
             verification: self.checks.status(&self.local, &self.consensus, &self.peers, replaced),
             repair: self.repairs.status(&self.local, &self.consensus, &self.peers, &self.pipeline),
+            erasure: erasure_status(&self.local, &self.peers, &self.pipeline, || self.erasure_report()),
             release: Some(RELEASE.to_owned()),
             security: self.security,
             certificate_expires: self.certificate_expires,

@@ -193,7 +193,9 @@ impl Core {
 
     /// Starts the snapshot, writes, fetches and messages that the earlier phases have made due.
     fn start_io(&mut self) {
+        self.erase_results();
         self.consider_snapshot();
+        self.advance_erasure();
         self.writes.write_extra(&self.local, &self.consensus, &mut self.out);
         self.fetches.fetch_wanted(&mut self.consensus, &mut self.pipeline, &mut self.out);
         for message in self.commit_coalescer.take_due_commits(&self.local, &self.consensus) {

@@ -617,6 +617,7 @@ mod tests {
             incarnation: None,
             past: Default::default(),
             archive_position: 0,
+            erased_index: 0,
             backoff: Default::default(),
             releases: Default::default(),
         };

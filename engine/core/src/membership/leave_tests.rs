@@ -46,6 +46,7 @@ fn joining_within(timeout: Timeout) -> Core {
         cluster_id: "c".into(),
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     };

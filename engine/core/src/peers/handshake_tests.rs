@@ -39,6 +39,7 @@ fn joined(known_digest: u64) -> Core {
         cluster_id: "ours".into(),
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     };

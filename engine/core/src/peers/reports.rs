@@ -91,7 +91,10 @@ impl PeerTable {
         let is_news = |last: &MemberReport| match to == consensus.leader_id() {
             true => *last != report,
             false => {
-                for_all(last) != for_all(&report) || last.release != report.release || last.doubts != report.doubts
+                for_all(last) != for_all(&report)
+                    || last.release != report.release
+                    || last.doubts != report.doubts
+                    || last.erasure != report.erasure
             }
         };
         let is_due = self.reports.sent.get(&to).is_none_or(|(last, at)| is_news(last) || !local.is_recent(*at));

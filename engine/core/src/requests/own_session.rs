@@ -23,6 +23,7 @@
 use std::collections::VecDeque;
 
 use crate::apply::sessions::CommandName;
+use crate::clock::Micros;
 use crate::types::request::{InSession, SESSION_WINDOW};
 
 /// The session for the commands of this node's application. It ends with the process. If the cluster has
@@ -48,6 +49,9 @@ pub(crate) struct OwnSession {
     /// The current leader's term, while it is unknown which commands sent to an earlier leader are in the
     /// log.
     pub(super) unsettled: Option<u64>,
+    /// `first_open` at the last check for results to acknowledge, and the time of the next check.
+    pub(super) checked_first_open: u64,
+    pub(super) next_check: Micros,
 }
 
 impl OwnSession {

@@ -100,7 +100,7 @@ fn not_applied_reply(index: u64, verdict: SessionVerdict) -> Result<Reply, Error
         }
         SessionVerdict::Again(EarlierApply::Lost { index } | EarlierApply::Pending { index }) => {
             let text = "an earlier attempt was applied, but its result is no longer stored; a node keeps up to 16 MiB of results \
-                 for retries, and drops a reply that does not fit in max_reply_bytes";
+                 for retries until the next erasure, and drops a reply that does not fit in max_reply_bytes";
             Error::new(ErrorCode::ResultLost, Committed::Yes, text).with_index(index).lasting()
         }
         SessionVerdict::Again(EarlierApply::Rejected(rejection)) => rejection.error().with_index(index),

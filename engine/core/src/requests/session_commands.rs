@@ -1,13 +1,16 @@
 //! Sends and retries the commands of this node's own session. `own_session` has the invariants.
 
+use bytes::Bytes;
+
 use super::operation::Operation;
 use super::pending::{Pending, RequestState};
 use super::{INTERNAL_TOKEN, Requests};
 use crate::apply::pipeline::ApplyPipeline;
+use crate::clock::micros;
 use crate::consensus::Consensus;
 use crate::local::Local;
 use crate::types::error::{Committed, Error, ErrorCode};
-use crate::types::request::late_for_window;
+use crate::types::request::{ACKNOWLEDGEMENT_INTERVAL, InSession, late_for_window};
 
 /// Whether the request was sent to a leader before this term and has not appeared in the log yet.
 fn is_unsettled(pending: &Pending, term: u64) -> bool {
@@ -48,6 +51,19 @@ impl Requests {
     /// Whether this node's session has a command to send, or an outcome to resolve.
     pub(crate) fn has_session_commands(&self) -> bool {
         !self.own.waiting.is_empty() || !self.own.again.is_empty() || self.own.unsettled.is_some()
+    }
+
+    /// Acknowledges the results of this node's session, if it is idle and the session table still has them.
+    pub(crate) fn acknowledge_results(&mut self, local: &Local, pipeline: &ApplyPipeline) {
+        let (own, interval) = (&mut self.own, micros(ACKNOWLEDGEMENT_INTERVAL));
+        let Some(session) = own.session.filter(|_| local.now >= own.next_check) else { return };
+        own.next_check = local.now.saturating_add(interval);
+
+        let has_advanced = std::mem::replace(&mut own.checked_first_open, own.first_open) != own.first_open;
+        if !has_advanced && own.open.is_empty() && pipeline.sessions.has_commands_below(session, own.first_open) {
+            let operation = Operation::InSession(InSession::acknowledgement(session, own.first_open), Bytes::new());
+            self.accept(local, INTERNAL_TOKEN, operation, Some(interval));
+        }
     }
 
     /// Assigns sequence numbers to waiting commands and queues them for sending, oldest first. The first

@@ -5,6 +5,7 @@ mod archive_position;
 pub(crate) mod catch_up;
 mod cheaper_catch_up;
 mod disk;
+mod erasure;
 pub(crate) mod index_jump;
 mod lost;
 pub(crate) mod repair;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::ConfState;
 
+use crate::types::erasure::Erasure;
 pub use crate::types::ids::NodeId;
 use crate::types::machine_version::MachineVersion;
 use crate::types::roll_call::Present;
@@ -159,6 +160,9 @@ pub struct ClusterState {
     /// snapshot has it set (S23, rebuilt clusters).
     #[prost(bool, tag = "38")]
     pub replaces_state: bool,
+    /// The latest erasure (S58, erasure).
+    #[prost(message, optional, tag = "39")]
+    pub erasure: Option<Erasure>,
 }
 
 impl ClusterState {
@@ -209,6 +213,7 @@ impl ClusterState {
             checks: None,
             repair: None,
             copy_index: None,
+            erasure: None,
             recovered_from: known.recovered_from.clone(),
             ..self.clone()
         };

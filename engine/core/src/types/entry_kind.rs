@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::cluster::NodeId;
-
+use super::erasure::ErasureOptions;
 use super::error::Committed;
 use super::machine_version::VersionRequest;
 
@@ -60,6 +60,8 @@ pub enum EntryKind {
     CheckReport,
     /// Requests a full comparison of the states. It has no data.
     Verify,
+    /// Has every member remove deleted data from its files (S58, erasure). Data: [`ErasureOptions`].
+    Erase,
 }
 
 impl EntryKind {
@@ -84,6 +86,7 @@ impl EntryKind {
             EntryKind::Slice => 129,
             EntryKind::CheckReport => 130,
             EntryKind::Verify => 131,
+            EntryKind::Erase => 132,
         }
     }
 
@@ -108,6 +111,7 @@ impl EntryKind {
             129 => EntryKind::Slice,
             130 => EntryKind::CheckReport,
             131 => EntryKind::Verify,
+            132 => EntryKind::Erase,
             _ => return None,
         })
     }
@@ -133,6 +137,7 @@ impl EntryKind {
             EntryKind::Slice => "check_slice",
             EntryKind::CheckReport => "check_report",
             EntryKind::Verify => "verify",
+            EntryKind::Erase => "erase",
         }
     }
 
@@ -157,6 +162,7 @@ impl EntryKind {
                 | EntryKind::Slice
                 | EntryKind::CheckReport
                 | EntryKind::Verify
+                | EntryKind::Erase
         )
     }
 
@@ -197,6 +203,9 @@ pub enum AdminCommand {
     /// Replaces the state of all other members with that of this member. The reply is the index of the repair's
     /// entry; the status then shows the progress (S26, repair).
     Repair(NodeId),
+    /// Has every member remove deleted data from its files. The reply is the index of the erasure's entry; the status
+    /// then shows the progress (S58, erasure).
+    Erase(ErasureOptions),
 }
 
 impl AdminCommand {
@@ -208,6 +217,9 @@ impl AdminCommand {
             Self::SetQuota(bytes) => ("set the quota", Some(format!("to {bytes} bytes"))),
             Self::Verify => ("verify the state", None),
             Self::Repair(id) => ("repair the state", Some(format!("from node {id}"))),
+            Self::Erase(options) => {
+                ("erase deleted data", options.deletes_saved_states.then(|| "with the saved states".into()))
+            }
         }
     }
 
@@ -221,6 +233,7 @@ impl AdminCommand {
             Self::SetQuota(bytes) => (EntryKind::SetQuota, bytes.to_le_bytes().to_vec()),
             Self::Verify => (EntryKind::Verify, Vec::new()),
             Self::Repair(source) => (EntryKind::Repair, source.to_le_bytes().to_vec()),
+            Self::Erase(options) => (EntryKind::Erase, options.encode_to_vec()),
         };
         (kind, data.into())
     }
@@ -235,6 +248,7 @@ impl AdminCommand {
             EntryKind::SetQuota => Self::SetQuota(number_of(data)),
             EntryKind::Verify => Self::Verify,
             EntryKind::Repair => Self::Repair(number_of(data)),
+            EntryKind::Erase => Self::Erase(ErasureOptions::decode(data).unwrap_or_default()),
             _ => return None,
         })
     }
@@ -255,6 +269,7 @@ impl AdminCommand {
             Self::SetVersion(_) | Self::ForceVersion(_) | Self::SetQuota(_) => "the change",
             Self::Verify => "the request to verify",
             Self::Repair(_) => "the repair",
+            Self::Erase(_) => "the erasure",
         }
     }
 

@@ -7,6 +7,7 @@ use raft::eraftpb::HardState;
 
 use crate::types::cluster::{ClusterState, NodeId, Uid};
 use crate::types::entry::Entry;
+use crate::types::erasure::ErasureStep;
 use crate::types::member_report::BackoffLevels;
 use crate::types::releases::ReleaseRecord;
 use crate::types::roll_call::Past;
@@ -33,6 +34,8 @@ pub struct Identity {
     pub past: Past,
     /// An index that an archiver of the cluster has read, or 0. It may lag a little (S43, cheaper catch-up).
     pub archive_position: u64,
+    /// The latest erasure that this directory has finished, or 0 (S58, erasure).
+    pub erased_index: u64,
     /// The cluster's backoff for handovers (S42, choice of leader).
     pub backoff: BackoffLevels,
     /// The application's releases, and whether one has made the state invalid (S48, canary).
@@ -100,6 +103,8 @@ pub struct LogWrite {
     /// Entries up to and including this index may be deleted. It never exceeds the index of the log's
     /// snapshot.
     pub compact_to: Option<u64>,
+    /// A step to take once this write is durable. Its result is reported separately.
+    pub erasure_step: Option<ErasureStep>,
 }
 
 /// The state of a log that was opened.

@@ -1,5 +1,6 @@
 //! What a member regularly tells the others about itself.
 
+use crate::types::erasure::ErasureReport;
 use crate::types::releases::ReleaseReport;
 
 /// The input for a graceful stop (S41), for the choice of leader (S42) and for the cheaper catch-up (S43).
@@ -69,6 +70,9 @@ pub struct MemberReport {
     /// Only the leader gets it.
     #[prost(message, optional, boxed, tag = "51")]
     pub departures: Option<Box<DepartureReport>>,
+    /// Absent if the sender's release cannot erase (S58, erasure).
+    #[prost(message, optional, boxed, tag = "52")]
+    pub erasure: Option<Box<ErasureReport>>,
 }
 
 impl MemberReport {

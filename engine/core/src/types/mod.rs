@@ -14,6 +14,7 @@ pub mod disk;
 pub mod entry;
 pub(crate) mod entry_context;
 pub(crate) mod entry_kind;
+pub mod erasure;
 pub mod error;
 pub mod handover;
 pub mod ids;

@@ -1,5 +1,7 @@
 //! The requests that a node accepts, from its own application or from a remote client, and its replies.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::types::budget::Account;
@@ -46,6 +48,10 @@ pub enum MemberChange {
 /// of the protocol.
 pub const SESSION_WINDOW: u64 = 1024;
 
+/// A caller acknowledges its last results once its session has been idle for a whole interval. The nodes would
+/// otherwise keep them until its next command, also in snapshots and backups (S58, erasure).
+pub const ACKNOWLEDGEMENT_INTERVAL: Duration = Duration::from_secs(4);
+
 /// The error of a call that has got no room in its caller's window until shortly before its deadline. If a command were
 /// sent then, its outcome would probably be unknown (S39, admission).
 pub fn late_for_window() -> Error {
@@ -79,6 +85,14 @@ pub struct InSession {
     /// applied, and their results are discarded.
     pub first_open: u64,
     pub attempt: Attempt,
+}
+
+impl InSession {
+    /// The position of an empty command that only advances `first_open`. Sequence numbers start at 1, so the session
+    /// table of every release skips it.
+    pub fn acknowledgement(session: u64, first_open: u64) -> Self {
+        InSession { session, sequence: 0, first_open, attempt: Attempt::default() }
+    }
 }
 
 /// What the prepare step needs to know about one attempt at a session command (S27, prepare step). It is not logged.
@@ -267,7 +281,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The reply to `Verify` and `Repair`: the index of their entry, as JSON.
+    /// The reply to `Verify`, `Repair` and `Erase`: the index of their entry, as JSON.
     pub fn committed_at(index: u64) -> Self {
         Reply::Text(format!("{{\"index\":{index}}}"))
     }
@@ -287,5 +301,5 @@ pub enum Timeout {
     /// The configured default for this kind of call.
     Default,
     None,
-    After(std::time::Duration),
+    After(Duration),
 }

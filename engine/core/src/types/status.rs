@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::types::cluster::NodeId;
 use crate::types::disk::DiskStatus;
+use crate::types::erasure::ErasureStatus;
 use crate::types::releases::{CanaryStatus, InvalidState};
 use crate::types::verification::{Difference, RepairStatus, ReplacedState, VerificationStatus};
 
@@ -115,6 +116,9 @@ pub struct Status {
     /// The latest repair. `None` if there has been none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairStatus>,
+    /// The latest erasure. `None` if there has been none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub erasure: Option<ErasureStatus>,
     /// The version of the library. `None` before the node has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,

@@ -33,11 +33,14 @@ with_both_engines!(
     a_directory_that_was_made_with_its_parents_is_found_after_a_power_loss,
     a_directory_that_was_put_there_by_hand_is_durable_once_it_is_believed,
     a_log_that_does_not_sync_is_found_out,
+    an_erasure_loses_nothing_wherever_it_is_interrupted,
 );
 
 const CHILD: &str = "RAFTIFY_TEST_CRASH_CHILD";
 const STORY: &str = "RAFTIFY_TEST_CRASH_STORY";
 const ACKS: &str = "DISK_ACKS";
+/// The story in which an erasure follows each part.
+const ERASING_SEED: u64 = 58;
 
 /// The writes of a test, part by part, and models of the log before the first part and after each
 /// one.
@@ -122,6 +125,11 @@ fn child_that_writes_its_story(engine: LogEngine) {
             return say(format!("{} {:?}", if stays { "stays" } else { "goes on" }, again));
         }
         say(format!("{}", number + 1));
+        if numbers[0] == ERASING_SEED {
+            // A step that has broken the log shows in the next write. A purge is refused unless the story has compacted.
+            let _ = log.writer.purge();
+            let _ = log.writer.seal();
+        }
     }
 }
 
@@ -311,6 +319,21 @@ fn a_power_loss_at_any_moment_loses_nothing_that_was_acknowledged(engine: LogEng
         let said = bench.run(None);
         assert_eq!(acknowledged(&said), Some(20), "{said:?}");
         lose_power_everywhere(&bench, &bench.trace(), 0, &mut Rng::new(seed));
+    }
+}
+
+/// S58 (erasure).
+fn an_erasure_loses_nothing_wherever_it_is_interrupted(engine: LogEngine) {
+    const PARTS: usize = 4;
+    let whole = Bench::new(engine, ERASING_SEED, PARTS);
+    assert_eq!(acknowledged(&whole.run(None)), Some(PARTS));
+    lose_power_everywhere(&whole, &whole.trace(), 0, &mut Rng::new(ERASING_SEED));
+    for fault in ["killed", "enospc"] {
+        for at in 0..whole.changes() {
+            let bench = Bench::new(engine, ERASING_SEED, PARTS);
+            let said = bench.run(Some((fault, at)));
+            bench.must_hold(&bench.log(), acknowledged(&said), &format!("{fault} at change {at}"));
+        }
     }
 }
 

@@ -15,6 +15,7 @@ pub(super) mod page;
 pub(super) mod pages;
 pub(super) mod proof;
 mod reader;
+mod rewrite;
 pub(super) mod salvage;
 mod shared;
 #[cfg(test)]
@@ -23,8 +24,9 @@ pub(super) mod view;
 mod writer;
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
+use heed::PutFlags;
 use raft::eraftpb::HardState;
 
 use super::fail_stop::FailStop;
@@ -34,7 +36,7 @@ use super::lock::DirectoryLock;
 use super::options::{EngineLog, LogOptions};
 use super::pending_state::PendingState;
 use super::record::{Bounds, Meta};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::log_state::{LogState, LogWrite};
 use env::translate;
 use file::PageFile;
@@ -44,22 +46,46 @@ use shared::LmdbShared;
 use shared::RecentBounds;
 use writer::LmdbWriter;
 
+/// The bytes of a new file that one transaction keeps in memory.
+const MAX_FILL_BYTES: usize = 16 << 20;
+
 /// Creates a log containing `records` in the empty directory `fresh`. On return the log's content is durable, but
 /// the directory entries are not.
 pub(crate) fn create(fresh: &Path, records: &[(Meta, Vec<u8>)], bounds: Bounds, hard_state: &HardState) -> Result<()> {
+    let keys: Vec<_> = records.iter().map(|(meta, _)| meta.key()).collect();
+    let records = keys.iter().zip(records).map(|(key, (_, value))| Ok((&key[..], &value[..])));
+    fill(fresh, 0, records, bounds, hard_state)?.env.prepare_for_closing().wait();
+    Ok(())
+}
+
+/// Like [`create`], for any records in the order of their keys. Returns the open database.
+fn fill<'r>(
+    fresh: &Path,
+    map_size: u64,
+    records: impl Iterator<Item = heed::Result<(&'r [u8], &'r [u8])>>,
+    bounds: Bounds,
+    hard_state: &HardState,
+) -> Result<env::Opened> {
     files::prepare_lmdb_lock(fresh)?;
     let failed = |e| translate(fresh, "create the log", e);
-    let db = env::open(fresh, 0)?;
+    let db = env::open(fresh, map_size)?;
     let mut txn = db.env.write_txn().map_err(failed)?;
-    for (meta, value) in records {
-        db.records.put(&mut txn, &meta.key(), value).map_err(failed)?;
+    let mut bytes = 0usize;
+    for record in records {
+        if bytes > MAX_FILL_BYTES {
+            txn.commit().map_err(failed)?;
+            (txn, bytes) = (db.env.write_txn().map_err(failed)?, 0);
+        }
+        let (key, value) = record.map_err(failed)?;
+        db.records.put_with_flags(&mut txn, PutFlags::APPEND, key, value).map_err(failed)?;
+        bytes = bytes.saturating_add(value.len());
     }
     txn.commit().map_err(failed)?;
-    let closing = db.env.prepare_for_closing();
-    closing.wait();
+
     let pages = PageFile::open_to_prove(&fresh.join(files::DATA_FILE))?;
     let before = pages.roots()?.older;
-    Prover::new(pages, before).prove(bounds, hard_state)
+    Prover::new(pages, before).prove(bounds, hard_state)?;
+    Ok(db)
 }
 
 /// Opens the log in `directory`. The caller must hold the directory lock.
@@ -71,7 +97,6 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     options.must_own(directory, &loaded.state)?;
     newest.settle(&pages)?;
     let root = pages.roots()?.newest;
-    let data_file = pages.file().try_clone().map_err(|e| Error::io(&data_path, "open the file", &e))?;
     files::prepare_lmdb_lock(&log_dir)?;
     // Make the map twice as large as the quota, so that its size is never the limit that stops the log.
     let db = env::open(&log_dir, options.disk_quota.unwrap_or(0).saturating_mul(2))?;
@@ -80,8 +105,8 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     durable.write(loaded.bounds.number)?;
     let pending = PendingState::new(&loaded);
     let bounds = RecentBounds::new(root.txn, loaded.bounds);
-    let shared = Arc::new(LmdbShared { db, data_path, log_dir, bounds, _lock: Arc::clone(&lock) });
-    let mut writer = LmdbWriter::new(shared.clone(), pending, Prover::new(pages, root), durable, options.disk_quota);
+    let current = Arc::new(Mutex::new(Arc::new(LmdbShared::new(db, &pages, bounds, Arc::clone(&lock))?)));
+    let mut writer = LmdbWriter::new(current.clone(), pending, Prover::new(pages, root), durable, options.disk_quota);
     let mut state = loaded.state;
     if let Some(start) = options.start {
         state.identity.past.begin(start);
@@ -91,7 +116,7 @@ pub(crate) fn open(directory: &Path, options: &LogOptions, lock: Arc<DirectoryLo
     Ok(EngineLog {
         state,
         writer: Box::new(FailStop::new(writer, lock)),
-        reader: Box::new(LmdbReader::new(shared, data_file)),
+        reader: Box::new(LmdbReader(current)),
         clean,
         session_notes: None,
     })

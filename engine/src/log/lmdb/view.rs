@@ -16,6 +16,7 @@ use crate::log::lmdb;
 use crate::log::load::record_error;
 use crate::log::record::{self, Key, SmallRecords};
 use crate::log::traits::{Small, View};
+use crate::sys::open_files::is_unlinked;
 
 pub(crate) struct LmdbView {
     log_dir: PathBuf,
@@ -30,7 +31,18 @@ impl LmdbView {
 
     /// Reads from the newest proven commit, retrying until no later commit can have overwritten the pages during
     /// the read.
-    fn consistent<T>(&self, mut read: impl FnMut(&PageFile, &Newest) -> Result<T>) -> Result<(Newest, T)> {
+    fn consistent<T>(&mut self, mut read: impl FnMut(&PageFile, &Newest) -> Result<T>) -> Result<(Newest, T)> {
+        loop {
+            let found = self.consistent_in_file(&mut read);
+            // An erasure may have replaced the file.
+            if found.is_ok() || !is_unlinked(self.pages.file(), self.pages.path()).unwrap_or(false) {
+                return found;
+            }
+            *self = Self::open(&self.log_dir)?;
+        }
+    }
+
+    fn consistent_in_file<T>(&self, mut read: impl FnMut(&PageFile, &Newest) -> Result<T>) -> Result<(Newest, T)> {
         let pages = &self.pages;
         let found = pages.consistent(|_| {
             // Read the number before finding the newest commit. It only increases, and the writer records a commit

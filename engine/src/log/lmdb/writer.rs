@@ -10,13 +10,15 @@ use heed::{PutFlags, RwTxn};
 
 use super::env::write_error;
 use super::proof::Prover;
-use super::shared::LmdbShared;
+use super::rewrite::rewrite;
+use super::shared::{CurrentFile, LmdbShared};
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::{Failure, Store};
 use crate::log::files::{self, NumberFile, RAISE_QUOTA};
 use crate::log::pending_state::{PendingState, Step};
-use crate::log::record::{self, Meta};
+use crate::log::record::{self, Bounds, Meta};
 use crate::log_state::LogWrite;
+use crate::sys::locks::lock;
 use crate::sys::space::disk_space;
 
 /// How many compacted entries a commit normally deletes, if available. A commit that appends more than half this
@@ -35,6 +37,8 @@ const COPIED: u64 = 256 << 10;
 const UNLOOKED: u64 = 16 << 20;
 
 pub(crate) struct LmdbWriter {
+    current: CurrentFile,
+    /// The content of `current`, which only this writer changes.
     shared: Arc<LmdbShared>,
     /// The state of the log on the disk.
     state: PendingState,
@@ -48,13 +52,14 @@ pub(crate) struct LmdbWriter {
 
 impl LmdbWriter {
     pub(crate) fn new(
-        shared: Arc<LmdbShared>,
+        current: CurrentFile,
         state: PendingState,
         prover: Prover,
         durable: NumberFile,
         quota: Option<u64>,
     ) -> Self {
-        LmdbWriter { shared, state, prover, durable, quota, room: 0, buffer: Vec::new() }
+        let shared = Arc::clone(&lock(&current));
+        LmdbWriter { current, shared, state, prover, durable, quota, room: 0, buffer: Vec::new() }
     }
 
     /// Writes the record of a start without checking for room. It usually fits into free pages of the file, so that a
@@ -233,6 +238,20 @@ impl Store for LmdbWriter {
         }
         let appended: usize = writes.iter().filter_map(|w| w.entries.as_ref()).map(|e| e.len()).sum();
         self.transact(writes, DELETIONS.max((appended as u64).saturating_mul(2)))?;
+        Ok(())
+    }
+
+    /// A purge copies the entries that remain, so it needs no preparation.
+    fn seal(&mut self) -> Result<u64, Failure> {
+        Ok(0)
+    }
+
+    fn purge(&mut self) -> Result<(), Failure> {
+        let old = self.state.bounds;
+        let bounds = Bounds { floor: old.first, number: old.number.saturating_add(1), ..old };
+        self.prover = rewrite(&self.current, bounds, &self.state.hard_state)?;
+        self.shared = Arc::clone(&lock(&self.current));
+        (self.state.bounds, self.room) = (bounds, 0);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 
 use crate::error::{Error, ErrorCode, Result};
 use crate::log::fail_stop::Failure;
-use crate::log::files::RAISE_QUOTA;
+use crate::log::files::{RAISE_QUOTA, sync_directory};
 use crate::sys::direct_file::IoThrottle;
 use crate::sys::open_files::is_unlinked;
 use crate::sys::removal::give_back;
@@ -84,6 +84,8 @@ pub(crate) struct Pool {
     surplus: Vec<Arc<SegmentFile>>,
     deleting: Option<Paced<(u64, u64)>>,
     next_slot: u64,
+    /// The segments in lower slots are deleted instead of reused (S58, erasure).
+    first_reusable_slot: u64,
     /// `taken` counts the segments taken since any were last returned. `span` is the peak count between two
     /// compactions, plus a small margin. It decreases by one for each compaction cycle that used less than half of
     /// it.
@@ -113,6 +115,7 @@ impl Pool {
             surplus: Vec::new(),
             deleting: None,
             next_slot,
+            first_reusable_slot: 0,
             taken: 0,
             span: 0,
             needed: 0,
@@ -150,6 +153,43 @@ impl Pool {
         self.let_go(space);
         self.prepare();
         Ok(file)
+    }
+
+    /// Creates a segment for a frame of `needed` bytes, and reuses no older one from now on. If there is no room for it,
+    /// the reserve stays.
+    pub(crate) fn start_afresh(&mut self, needed: u64) -> Result<Arc<SegmentFile>> {
+        self.finish_making();
+        self.needed = needed;
+        self.give_up_ready(1);
+        let size = self.next_size();
+        if self.may_grow(size).is_err() {
+            self.finish_deleting();
+            self.may_grow(size)?;
+        }
+
+        let file = self.make(size)?;
+        self.first_reusable_slot = file.slot();
+        self.give_up_ready(0);
+        self.prepare();
+        Ok(file)
+    }
+
+    fn give_up_ready(&mut self, keep: usize) {
+        for file in self.ready.split_off(keep.min(self.ready.len())) {
+            self.give_up(file);
+        }
+    }
+
+    /// Deletes the surplus segments, and returns once they cannot come back.
+    pub(crate) fn delete_surplus_durably(&mut self) -> Result<()> {
+        self.finish_deleting();
+        self.prepare();
+        if self.undeleted > 0 {
+            let what =
+                "old segments could not be deleted; check the permissions of this directory, and restart the node";
+            return Err(Error::storage(ErrorCode::Storage, &self.log_dir, what));
+        }
+        sync_directory(&self.log_dir)
     }
 
     /// Drops the ready segments that another program has deleted. They hold no data, but a write to one would stop the
@@ -373,7 +413,8 @@ impl Pool {
         // Reusing a somewhat smaller segment is still better than creating a new one.
         let useful = !self.is_ahead() || file.len() >= self.next_size() / 2;
         let space = disk_space(&self.log_dir);
-        if fits && useful && self.ready.len() < self.most(space) && (within || self.ready.is_empty()) {
+        let is_reusable = fits && file.slot() >= self.first_reusable_slot;
+        if is_reusable && useful && self.ready.len() < self.most(space) && (within || self.ready.is_empty()) {
             self.ready.push_back(file);
         } else {
             self.give_up(file);

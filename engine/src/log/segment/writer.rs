@@ -32,6 +32,15 @@ pub(crate) struct ActiveSegment {
     pub crc: u32,
 }
 
+/// Where a frame goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    /// After the last one, or into any ready segment if it does not fit there.
+    Next,
+    /// Into a new file. No older file is written again.
+    UnusedSegment,
+}
+
 pub(crate) struct SegmentWriter {
     /// The pool is dropped before `shared`, so that its threads end while the directory is still
     /// locked.
@@ -42,6 +51,8 @@ pub(crate) struct SegmentWriter {
     durable: NumberFile,
     tail: ActiveSegment,
     frame: FrameBuilder,
+    /// The generation of the segment that the last seal began, or 0.
+    sealed_generation: u32,
 }
 
 impl SegmentWriter {
@@ -52,7 +63,7 @@ impl SegmentWriter {
         pool: Pool,
         tail: ActiveSegment,
     ) -> Self {
-        SegmentWriter { shared, state, durable, pool, tail, frame: FrameBuilder::default() }
+        SegmentWriter { shared, state, durable, pool, tail, frame: FrameBuilder::default(), sealed_generation: 0 }
     }
 
     fn contradiction(&self, what: impl std::fmt::Display) -> Error {
@@ -104,8 +115,8 @@ impl SegmentWriter {
         self.shared.index.location(bounds.first).map_or(generation, |location| location.segment)
     }
 
-    /// Rolls over to a new segment when the frame does not fit in the active one.
-    fn roll(&mut self, reserve: bool) -> Result<ActiveSegment, Failure> {
+    /// Rolls over to a new segment for the encoded frame.
+    fn roll(&mut self, placement: Placement, reserve: bool) -> Result<ActiveSegment, Failure> {
         let Some(generation) = self.tail.generation.checked_add(1) else {
             return Err(Failure::Broken(Error::storage(
                 ErrorCode::Internal,
@@ -113,17 +124,14 @@ impl SegmentWriter {
                 "the log has run out of segment numbers; let the node join again under a new id, with an empty directory",
             )));
         };
-        let file = self.pool.take(self.frame.len(), reserve)?;
+        let file = match placement {
+            Placement::Next => self.pool.take(self.frame.len(), reserve)?,
+            Placement::UnusedSegment => self.pool.start_afresh(self.frame.len()).map_err(Failure::Refused)?,
+        };
         Ok(ActiveSegment { file, generation, previous: self.tail.generation, offset: 0, crc: self.tail.crc })
     }
-}
 
-impl Store for SegmentWriter {
-    fn undeleted_bytes(&self) -> u64 {
-        self.pool.undeleted
-    }
-
-    fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure> {
+    fn write_frame(&mut self, writes: &[LogWrite], placement: Placement) -> Result<(), Failure> {
         let mut pending = self.state.clone();
         let steps: Result<Vec<Vec<Step>>, String> = writes.iter().map(|write| pending.take(write)).collect();
         let steps = steps.map_err(|what| self.contradiction(what))?;
@@ -137,11 +145,11 @@ impl Store for SegmentWriter {
         // A segment that was made for one large frame has less than a block left. A small frame in that block would keep
         // the whole segment from being freed.
         let fits = self.tail.offset.saturating_add(self.frame.len().max(4096)) <= self.tail.file.len();
-        let mut tail = if fits {
+        let mut tail = if fits && placement == Placement::Next {
             self.tail.clone()
         } else {
             self.encode(writes, &steps, &pending, true).map_err(|fault| self.contradiction(contradicts(fault)))?;
-            self.roll(appends)?
+            self.roll(placement, appends)?
         };
         let appended = writes.iter().filter_map(|w| w.entries.as_ref()?.first()).map(|entry| entry.index).min();
         let header = FrameHeader {
@@ -185,6 +193,31 @@ impl Store for SegmentWriter {
             self.pool.hurry();
         }
         Ok(())
+    }
+}
+
+impl Store for SegmentWriter {
+    fn undeleted_bytes(&self) -> u64 {
+        self.pool.undeleted
+    }
+
+    fn commit(&mut self, writes: &[LogWrite]) -> Result<(), Failure> {
+        self.write_frame(writes, Placement::Next)
+    }
+
+    /// Any of the present segments may have old bytes behind its last frame, so all of them must go.
+    fn seal(&mut self) -> Result<u64, Failure> {
+        self.write_frame(&[], Placement::UnusedSegment)?;
+        self.sealed_generation = self.tail.generation;
+        Ok(self.state.bounds.last)
+    }
+
+    fn purge(&mut self) -> Result<(), Failure> {
+        if self.shared.index.segment_below(self.sealed_generation).is_some() {
+            let what = "the sealed segments still have entries that are not compacted";
+            return Err(Failure::Refused(Error::storage(ErrorCode::Internal, &self.shared.log_dir, what)));
+        }
+        self.pool.delete_surplus_durably().map_err(Failure::Refused)
     }
 
     fn mark_clean(&mut self) -> Result<()> {

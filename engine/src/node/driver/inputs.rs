@@ -11,7 +11,11 @@ use crate::core::Micros;
 use crate::error::{Error, ErrorCode};
 use crate::machine::MachineAnswer;
 use crate::node::inbox::{Input, QueryAnswer};
+use crate::node::threads::Work;
 use crate::request::{Request, Ticket, Timeout, Token};
+use crate::tasks::TaskOutcome;
+
+const ERASURE_TASK: &str = "erasure";
 
 impl Driver {
     pub(super) fn input(&mut self, input: Input) {
@@ -103,6 +107,18 @@ impl Driver {
             Input::DiskMeasured(usage) => self.core.disk.measured(usage),
             Input::FilesChecked(lost) => self.files_checked(*lost),
             Input::WriteRefused(reason) => self.core.disk.write_refused(reason),
+            Input::LogSealed(last_index) => self.core.log_sealed(last_index),
+            Input::LogPurged(erasure) => drop(self.threads.work.send(Work::Purge(self.directory.clone(), erasure))),
+            Input::FilesPurged(saved_states) => {
+                self.core.files_purged(saved_states);
+                self.tasks.report(ERASURE_TASK, TaskOutcome::Succeeded);
+                self.log(slog::Level::Info, "storage", || "deleted data is erased from this node's files".into());
+            }
+            Input::ErasureStepFailed(error) => {
+                let text = format!("it cannot erase deleted data, and keeps trying: {}", error.message);
+                self.tasks.report(ERASURE_TASK, TaskOutcome::Failed(text));
+                self.core.erasure_step_failed(error.message);
+            }
             #[cfg(test)]
             Input::Run(_, job) => job(),
             Input::Panicked(what) => self.core.fail(Error::unknown(ErrorCode::Internal, what)),

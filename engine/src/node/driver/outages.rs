@@ -294,6 +294,7 @@ mod tests {
             outvoted: None,
             verification: None,
             repair: None,
+            erasure: None,
             release: None,
             security: None,
             certificate_expires: None,

@@ -12,6 +12,7 @@ use prost::Message;
 use crate::cluster::ClusterState;
 use crate::core::types::machine_version::{MAX_KNOWN, MachineVersion};
 use crate::entry::APART;
+use crate::erasure::ErasureOptions;
 use crate::error::{Committed, Error, ErrorCode, Result};
 use crate::protobuf_fields::{Malformed, walk};
 use crate::request::{
@@ -36,7 +37,7 @@ pub(in crate::transport) struct CallWire {
     group: u32,
     #[prost(
         oneof = "RequestWire",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32, 33"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 31, 32, 33, 34"
     )]
     request: Option<RequestWire>,
 }
@@ -90,6 +91,8 @@ enum RequestWire {
     /// The state machine version to activate, even if the members' states differ.
     #[prost(uint32, tag = "33")]
     ForceVersion(u32),
+    #[prost(message, tag = "34")]
+    Erase(ErasureOptions),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -433,6 +436,7 @@ fn request_to_wire(request: &Request) -> RequestWire {
         Request::AcknowledgeReplacedStates => RequestWire::AcknowledgeReplacedStates(()),
         Request::Admin(AdminCommand::Verify) => RequestWire::Verify(()),
         Request::Admin(AdminCommand::Repair(source)) => RequestWire::Repair(*source),
+        Request::Admin(AdminCommand::Erase(options)) => RequestWire::Erase(*options),
         Request::Leave => RequestWire::Leave(()),
         Request::TransferLeader(to) => RequestWire::TransferLeader(to.unwrap_or(0)),
         Request::StepDown => RequestWire::StepDown(()),
@@ -477,6 +481,7 @@ fn request_from_wire(request: RequestWire, timeout_ms: Option<u64>, group: Group
         RequestWire::AcknowledgeReplacedStates(()) => Request::AcknowledgeReplacedStates,
         RequestWire::Verify(()) => Request::Admin(AdminCommand::Verify),
         RequestWire::Repair(source) => Request::Admin(AdminCommand::Repair(source)),
+        RequestWire::Erase(options) => Request::Admin(AdminCommand::Erase(options)),
         RequestWire::Leave(()) => Request::Leave,
         RequestWire::TransferLeader(to) => Request::TransferLeader((to != 0).then_some(to)),
         RequestWire::StepDown(()) => Request::StepDown,
@@ -667,6 +672,9 @@ pub(in crate::transport) mod tests {
             any::<u32>().prop_map(AdminCommand::ForceVersion).prop_map(Request::Admin),
             any::<u64>().prop_map(AdminCommand::SetQuota).prop_map(Request::Admin),
             Just(Request::Admin(AdminCommand::Verify)),
+            any::<(bool, bool)>().prop_map(|(deletes_saved_states, skips_archiver)| {
+                Request::Admin(AdminCommand::Erase(ErasureOptions { deletes_saved_states, skips_archiver }))
+            }),
             Just(Request::AcknowledgeReplacedStates),
             any::<u64>().prop_map(AdminCommand::Repair).prop_map(Request::Admin),
             prop::collection::vec(any_change(), 0..5).prop_map(Request::ChangeMembers),

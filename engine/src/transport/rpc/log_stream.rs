@@ -15,7 +15,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -37,7 +37,7 @@ use crate::transport::protocol::limits;
 use crate::transport::protocol::methods::{CHUNK as PIECE_BYTES, LOG};
 use crate::transport::state::access::Action;
 use crate::transport::state::inbound::Inbound;
-use crate::transport::state::log_cursors::MAX_STREAMS;
+use crate::transport::state::log_cursors::{LogCursor, MAX_STREAMS};
 use crate::transport::types::incoming::{ChunkRequest, Confirmed, Incoming};
 
 /// A stream ends if its client asks for nothing for this long.
@@ -86,9 +86,9 @@ pub async fn serve(stream: &mut Inbound) -> Result<(), Status> {
     }
 }
 
-async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result<Bytes> {
+async fn next_chunk(gate: &Gate, cursor: &LogCursor, first_index: u64) -> Result<Bytes> {
     if first_index > 0 {
-        cursor.store(first_index, Ordering::Relaxed);
+        cursor.move_to(first_index);
         if let Some(chunk) = read_log(gate, first_index, None).await? {
             return Ok(chunk);
         }
@@ -106,7 +106,7 @@ async fn next_chunk(gate: &Gate, cursor: &AtomicU64, first_index: u64) -> Result
     let confirmed = Confirmed { index, time_us: u64::try_from(now.as_micros()).unwrap_or(u64::MAX) };
     let first_index = if first_index == 0 { next_index } else { first_index };
     // A client that asks where the log ends may still need the entries before that.
-    cursor.fetch_min(first_index, Ordering::Relaxed);
+    cursor.lower_to(first_index);
     read_log(gate, first_index, Some(confirmed)).await?.ok_or_else(unexpected_reply)
 }
 

@@ -51,6 +51,7 @@ fn leader() -> (Core, u64) {
         cluster_id: String::new(),
         past: Default::default(),
         archive_position: 0,
+        erased_index: 0,
         backoff: Default::default(),
         releases: Default::default(),
     };
