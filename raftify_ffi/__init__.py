@@ -99,6 +99,7 @@ lazy from ._model.digests import (
     StateDigest,
     Verification,
 )
+lazy from ._model.erasure import ErasureResult, ErasureStatus
 lazy from ._model.events import (
     BackupSaved,
     DiskHung,
@@ -228,6 +229,8 @@ __all__ = [
     "EncodingError",
     "Entry",
     "EntryType",
+    "ErasureResult",
+    "ErasureStatus",
     "Event",
     "FailingTask",
     "Forked",

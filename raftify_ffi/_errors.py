@@ -401,7 +401,7 @@ class ResultLost(RaftError):
     """The command was applied, but its result is no longer available.
 
     This node installed a snapshot from the leader instead of applying the command itself, or the cluster had already
-    dropped the result from the client's session, or unread results left no room for it in `max_reply_bytes`.
+    dropped or erased the result from the client's session, or unread results left no room for it in `max_reply_bytes`.
     """
 
     def __init__(self, message: str = "", *, committed: bool | None = True, **facts: Any) -> None:

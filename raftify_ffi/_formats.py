@@ -121,6 +121,8 @@ PARTIAL_WRITE_FORMAT: Final = 4
 HISTORY_TEXT_FORMAT: Final = 4
 #: A dict can replace a record that has no unknown fields in one command.
 DECLARED_WRITE_FORMAT: Final = 10
+#: Commands can clear the change history of dicts, and the buffer of channels.
+HISTORY_ERASURE_FORMAT: Final = 10
 #: A rate limiter carries used permits over to a changed rate or burst.
 RATE_CHANGE_FORMAT: Final = 2
 #: Idle rate limiters are pruned a page at a time instead of all in one command.

@@ -1,6 +1,6 @@
-"""Waits for a comparison or a repair of the members' states, for nodes and clients alike.
+"""Waits for a comparison or a repair of the members' states, or for an erasure, for nodes and clients alike.
 
-Both are log entries that the cluster carries out automatically, so a caller only starts them and then polls the status.
+All are log entries that the cluster carries out automatically, so a caller only starts them and then polls the status.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from .._errors import ConnectionFailed, MembershipError, RaftTimeout
 from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, seconds
 from .._model.digests import CheckProgress, RepairStatus, Verification
+from .._model.erasure import ErasureStatus
 from .._model.status import Status
 
 _POLL_INTERVAL_S: Final = 0.05
@@ -116,6 +117,13 @@ def _obstacle_to_repair(index: int, status: Status) -> str | None:
     )
 
 
+def _obstacle_to_erasure(index: int, status: Status) -> str | None:
+    erasure = status.erasure
+    if erasure is None or erasure.index < index:
+        return None if status.error is None else f"node {status.node_id} reports: {status.error}"
+    return ". Also, ".join(f"node {node_id} reports: {text}" for node_id, text in erasure.obstacles.items()) or None
+
+
 async def verify(
     start: Start, poll: Poll, on_progress: Callable[[CheckProgress], object] | None, timeout: Duration | None
 ) -> Verification:
@@ -156,5 +164,22 @@ async def repair(
             on_progress(reported := found)
         connected = [node_id for node_id, peer in status.peers.items() if peer.connected]
         if found.phase == "done" and not any(node_id in found.waiting_for for node_id in connected):
+            return found
+    raise AssertionError("unreachable")
+
+
+async def erase_files(
+    start: Start, poll: Poll, on_progress: Callable[[ErasureStatus], object] | None, timeout: Duration | None
+) -> ErasureStatus:
+    """Returns once every member has confirmed the erasure or is absent. A later erasure includes this one."""
+    reported = None
+    async for index, status in _statuses("erasure", start, poll, _obstacle_to_erasure, timeout):
+        found = status.erasure
+        if found is None or found.index < index:
+            continue
+        if on_progress is not None and found != reported:
+            on_progress(reported := found)
+        # A node that is cut off would call all other members absent.
+        if status.leader_id is not None and found.waiting_for == found.absent:
             return found
     raise AssertionError("unreachable")

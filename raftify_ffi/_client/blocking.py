@@ -19,6 +19,7 @@ from .._ffi.durations import Duration
 from .._ffi.timeouts import DEFAULT, Timeout, milliseconds
 from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
+from .._model.erasure import ErasureResult, ErasureStatus
 from .._model.members import MemberChanges
 from .._model.native_config import checked
 from .._model.status import SnapshotInfo, Status
@@ -168,6 +169,25 @@ class BlockingClient:
     ) -> RepairStatus:
         """Replaces the other members' states with that of `source`, like `Raft.repair`."""
         return self._run("repair()", lambda client: client.repair(source, on_progress=on_progress, timeout=timeout))
+
+    def erase(
+        self,
+        *,
+        delete_saved_states: bool = False,
+        skip_archiver: bool = False,
+        on_progress: Callable[[ErasureStatus], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> ErasureResult:
+        """Removes deleted data from every member's files, like `Raft.erase`."""
+        return self._run(
+            "erase()",
+            lambda client: client.erase(
+                delete_saved_states=delete_saved_states,
+                skip_archiver=skip_archiver,
+                on_progress=on_progress,
+                timeout=timeout,
+            ),
+        )
 
     @property
     def members(self) -> BlockingMembers:

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Final, Literal, overload
 
 from .._bridge.proposals import outcomes_of
-from .._calls import integrity
+from .._calls import erasure, integrity
 from .._calls.activation import advice_for_failed_upgrade, check_activation
 from .._calls.caller import Caller
 from .._calls.calls import Path
@@ -29,6 +29,7 @@ from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remainin
 from .._model.address import checked_address, checked_node_id
 from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
+from .._model.erasure import ErasureResult, ErasureStatus
 from .._model.members import Change, MemberChanges, changes_of
 from .._model.native_config import checked
 from .._model.paths import expand_path
@@ -331,6 +332,27 @@ class RaftServiceClient:
         node_id = checked("source", "count", source)
         return await integrity.repair(
             lambda limit: self._caller.request("repair()", NativeClient.repair, limit, node_id),
+            self._caller.cluster_status,
+            on_progress,
+            timeout,
+        )
+
+    async def erase(
+        self,
+        *,
+        delete_saved_states: bool = False,
+        skip_archiver: bool = False,
+        on_progress: Callable[[ErasureStatus], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> ErasureResult:
+        """Removes deleted data from every member's files, like `Raft.erase`."""
+        options = (
+            checked("delete_saved_states", "flag", delete_saved_states),
+            checked("skip_archiver", "flag", skip_archiver),
+        )
+        return await erasure.erase(
+            self._caller,
+            lambda limit: self._caller.request("erase()", NativeClient.erase, limit, *options),
             self._caller.cluster_status,
             on_progress,
             timeout,

@@ -9,6 +9,7 @@ from .._classes.definition.methods import Method
 from .._ffi.durations import Duration
 from .._ffi.timeouts import Timeout
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
+from .._model.erasure import ErasureResult, ErasureStatus
 from .._model.members import MemberChanges
 from .._model.status import SnapshotInfo
 from .._model.store import Buffer
@@ -52,5 +53,14 @@ class Endpoint(Cluster, Protocol):
     async def repair(
         self, source: int, *, on_progress: Callable[[RepairStatus], object] | None, timeout: Duration | None
     ) -> RepairStatus: ...
+
+    async def erase(
+        self,
+        *,
+        delete_saved_states: bool,
+        skip_archiver: bool,
+        on_progress: Callable[[ErasureStatus], object] | None,
+        timeout: Duration | None,
+    ) -> ErasureResult: ...
 
     async def acknowledge_replaced_states(self, *, timeout: Timeout) -> tuple[ReplacedState, ...]: ...

@@ -168,6 +168,9 @@ class DatastoreMachine(Machine, Prepare):
         is_kits = has_path or (is_kit_method(method) and self.interface.name != KIT_CLASS)
         return self.kit.load() if is_kits and self._serves_kit else self
 
+    def history_calls(self) -> list[bytes]:
+        return super().history_calls() if self.kit.used is None else self.kit.used.history_calls()
+
     def monitored_state(self) -> Replicated:
         return (self.kit.used or self).state
 

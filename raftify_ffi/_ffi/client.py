@@ -132,6 +132,9 @@ class NativeClient(Pointer):
     def repair(self, token: int, timeout_ms: int, source: int) -> None:
         self._call(lib.raftify_client_repair, token, source, timeout_ms)
 
+    def erase(self, token: int, timeout_ms: int, delete_saved_states: bool, skip_archiver: bool) -> None:
+        self._call(lib.raftify_client_erase, token, delete_saved_states, skip_archiver, timeout_ms)
+
     def acknowledge_replaced_states(self, token: int, timeout_ms: int) -> None:
         self._call(lib.raftify_client_acknowledge_replaced_states, token, timeout_ms)
 

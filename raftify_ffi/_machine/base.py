@@ -54,6 +54,7 @@ from .deployment import Deployment
 from .digest.passes import DIGEST_VERSION, ClassDigests
 from .digest.state_walk import StateWalk
 from .dispatch import Dispatcher
+from .erasure import history_calls
 from .queries import answer_query
 from .watch_index import Watched
 
@@ -192,6 +193,10 @@ class Machine(Store, Digests, Quota, ShareOwner):
 
     def query(self, data: bytes, ended: Ended = None, frozen: Any = None) -> bytes:
         return answer_query(self, frozen or self, data, ended)
+
+    def history_calls(self) -> list[bytes]:
+        """Returns the encoded calls that clear the history of the kit's parts."""
+        return list(history_calls(self.interface, self.state))
 
     def use_plan(self, plan: NodePlan) -> None:
         self.work = WorkShare(plan.memory)

@@ -47,6 +47,8 @@ class MachineView(Protocol):
 
     def admin_source(self) -> Source: ...
 
+    def history_calls(self) -> list[bytes]: ...
+
 
 class QuerySource(Protocol):
     """What a query reads: the machine itself, or the frozen state of a datastore."""

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from .digests import RepairStatus, Verification
+from .erasure import ErasureStatus
 
 #: The fields of a status that its JSON has even if they are None.
 _NULLABLE: Final = ("leader_id", "error", "uptime")
@@ -248,6 +249,8 @@ class Status:
     #: The voters in `peers` that this node waits for: to bootstrap a cluster, or to add them to a cluster of one, which
     #: rejects writes until then. `error` says what to do.
     awaited_voters: tuple[int, ...] = ()
+    #: The cluster's latest erasure. None if there has been none.
+    erasure: ErasureStatus | None = None
 
     @property
     def is_leader(self) -> bool:

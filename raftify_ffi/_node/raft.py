@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Literal, cast, overload
 
 from .._bridge.proposals import outcomes_of
-from .._calls import integrity
+from .._calls import erasure, integrity
 from .._calls.calls import Path
 from .._calls.query_calls import question_of
 from .._calls.selections import NodeAt, Within
@@ -27,6 +27,7 @@ from .._model.address import checked_address, checked_node_id
 from .._model.config import Config, credentials_of
 from .._model.credentials import Credential, Credentials, FilePath
 from .._model.digests import CheckProgress, RepairStatus, ReplacedState, Verification
+from .._model.erasure import ErasureResult, ErasureStatus
 from .._model.events import EventStream
 from .._model.members import Change, MemberChanges
 from .._model.native_config import checked, invalid
@@ -958,6 +959,44 @@ class Raft[S]:
         node_id = checked("source", "count", source)
         return await integrity.repair(
             lambda limit: self._caller.admin_request(NativeNode.repair, limit, node_id),
+            self._running_status,
+            on_progress,
+            timeout,
+        )
+
+    async def erase(
+        self,
+        *,
+        delete_saved_states: bool = False,
+        skip_archiver: bool = False,
+        on_progress: Callable[[ErasureStatus], object] | None = None,
+        timeout: Duration | None = None,
+    ) -> ErasureResult:
+        """Removes the data that has been deleted or overwritten from every member's files, while the cluster serves.
+
+        It also clears the history of the kit's dicts and channels, and the results that are kept for retries. Such a
+        retry raises `ResultLost`. This returns when all connected members have confirmed the erasure, and the result
+        names what remains. Cancelling the call only stops the waiting.
+
+        Args:
+            delete_saved_states: Also delete the states that members have saved before a repair or a catch-up.
+            skip_archiver: Do not wait for an archiver to read the log. That can leave a gap in its archive.
+            on_progress: Called with each new status.
+            timeout: How long to wait. By default, there is no limit while the erasure advances.
+
+        Raises:
+            MembershipError: A member runs a release that cannot erase. If it leads, this may be `InvalidArgument`.
+            RaftTimeout: `timeout` has passed. Without one, a member has been unable to continue for 10 seconds. The
+                erasure continues once it can.
+        """
+        refuse_inside_store("erase()")
+        options = (
+            checked("delete_saved_states", "flag", delete_saved_states),
+            checked("skip_archiver", "flag", skip_archiver),
+        )
+        return await erasure.erase(
+            self._caller,
+            lambda limit: self._caller.admin_request(NativeNode.erase, limit, *options),
             self._running_status,
             on_progress,
             timeout,

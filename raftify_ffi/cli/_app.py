@@ -46,6 +46,7 @@ _COMMAND_MODULES: dict[str, dict[str, tuple[str, ...]]] = {
         "_backups": ("snapshot", "check", "recover"),
         "_archive": ("archive",),
         "_verify": ("verify", "repair", "acknowledge"),
+        "_erase": ("erase",),
     },
     "Upgrade and migrate": {"_versions": ("version",), "_rehearse": ("rehearse",), "_import": ("import",)},
     "Use other languages": {"_build_flags": ("build-flags",)},

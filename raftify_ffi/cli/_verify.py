@@ -17,12 +17,12 @@ lazy from .._model.digests import CheckProgress, RepairStatus
 
 _BACKUP_PATTERN: Final = "backups/before-repair-{index}.snapshot"
 
-_timeout_option = _options.timeout_with_help(
+work_timeout_option = _options.timeout_with_help(
     "How long to wait for the nodes to answer. The work itself has no time limit."
 )
 
 
-def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
+def cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
     """Returns the members' statuses, and the one that describes the cluster best. Raises if there is no leader."""
     view = _status.view_of(addr, timeout)
     newest = view.member_status()
@@ -31,7 +31,7 @@ def _cluster_view(addr: str, timeout: float) -> tuple[_status.View, NodeStatus]:
     return view, newest
 
 
-def _follow[T](addr: str, what: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
+def follow[T](addr: str, what: str, timeout: float, call: Callable[[RaftServiceClient], Awaitable[T]]) -> T:
     """Makes a call that lasts as long as the cluster works on it."""
     try:
         return _cluster.change(
@@ -45,14 +45,14 @@ def _follow[T](addr: str, what: str, timeout: float, call: Callable[[RaftService
 
 @click.command(short_help="Compare the states of all members now.")
 @_options.any_node
-@_timeout_option
+@work_timeout_option
 @_options.sentence_option
 def verify(addr: str, timeout: float, output: str) -> None:
     """Compare the whole state of every member now, at full speed. The cluster keeps serving meanwhile.
 
     The exit code is 0 if all states are equal, and 5 if they differ or a member could not be compared.
     """
-    view, newest = _cluster_view(addr, timeout)
+    view, newest = cluster_view(addr, timeout)
     # The states may be equal only because the wrong one has replaced the others.
     for text in _differences.replaced(view.statuses):
         _render.line(f"warning: {text}", err=True)
@@ -65,7 +65,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
         def show(running: CheckProgress) -> None:
             progress.show(f"comparing states: {running.progress:.0%}, {running.slices} slices")
 
-        result = _follow(addr, "comparison", timeout, lambda client: client.verify(on_progress=show))
+        result = follow(addr, "comparison", timeout, lambda client: client.verify(on_progress=show))
     facts = dataclasses.asdict(result)
     differences = [_differences.describe(one) for one in result.differences]
     # A member leaves the pass after its first difference, which needs no second explanation.
@@ -102,7 +102,7 @@ def verify(addr: str, timeout: float, output: str) -> None:
     "--from", "source", type=_options.node_id_type, required=True, metavar="NODE", help="The id of the node to keep."
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@_timeout_option
+@work_timeout_option
 @_options.sentence_option
 def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> None:
     """Replace the state of every other member with that of node NODE.
@@ -110,7 +110,7 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
     Each of them first saves its own state as a backup in its data directory. A member that is unavailable does so
     when it returns. Writes may pause during the repair. Ctrl-C stops the waiting, but not a repair that has started.
     """
-    view, newest = _cluster_view(addr, timeout)
+    view, newest = cluster_view(addr, timeout)
     members = newest.members
     if source not in members:
         raise InvalidUsage(f"node {source} is not a member; --from must name one of {_differences.nodes(members)}")
@@ -140,7 +140,7 @@ def repair(addr: str, source: int, yes: bool, timeout: float, output: str) -> No
             waiting = f"waiting for {_differences.nodes(status.waiting_for)}" if status.waiting_for else "finishing"
             progress.show(f"repairing at index {status.index}: {status.error or waiting}")
 
-        result = _follow(addr, "repair", timeout, lambda client: client.repair(source, on_progress=show))
+        result = follow(addr, "repair", timeout, lambda client: client.repair(source, on_progress=show))
     _report_repair(result, others, _status.view_of(source_addr, timeout), output)
 
 
@@ -173,7 +173,7 @@ def _report_repair(result: RepairStatus, others: list[int], view: _status.View, 
 
 @click.command(short_help="Clear the reports of replaced states.")
 @_options.any_node
-@_timeout_option
+@work_timeout_option
 @_options.sentence_option
 def acknowledge(addr: str, timeout: float, output: str) -> None:
     """Clear the reports of replaced states on all members. Their backups stay.

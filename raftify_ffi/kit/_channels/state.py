@@ -20,8 +20,8 @@ from ..._capacity.eviction import Evictable
 from ..._capacity.ledger import Account
 from ..._capacity.plan import retained_for_quota
 from ..._classes.definition.costs import costs, reserve_result
-from ..._classes.definition.format_markers import Derived, internal_in
-from ..._formats import BOOKKEEPING_EVICTION_FORMAT
+from ..._classes.definition.format_markers import Derived, added_in, internal_in
+from ..._formats import BOOKKEEPING_EVICTION_FORMAT, HISTORY_ERASURE_FORMAT
 from .._common.declaration import is_evictable, kit_part
 from .._common.lengths import check_length
 from .._common.name_index import NameIndex
@@ -189,6 +189,19 @@ class Channels(Replicated):
         self._channel_names.discard(name)
         self._charge_channels()
         return count
+
+    def __raftify_history__(self) -> Iterator[Any]:
+        if self.buffer:
+            yield type(self).forget_messages
+
+    @added_in(HISTORY_ERASURE_FORMAT)
+    @costs()
+    @command(frees_space=True)
+    def forget_messages(self) -> None:
+        """Empties the buffer of all channels. A subscriber that has not received its messages sees a gap."""
+        while self.buffer:
+            self._drop_oldest_message()
+        self._charge_channels()
 
     def _last(self, name: str) -> int:
         """Returns the number of the channel's newest message, or an upper bound if the channel has been forgotten."""

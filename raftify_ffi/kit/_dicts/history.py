@@ -79,7 +79,7 @@ class Recorder:
 
     def append(self, change: Change) -> None:
         """Records a change that has been made to the items, and discards the oldest ones that exceed the limits."""
-        history, moment, (name, key, _, version) = self._history, self._moment, change
+        history, (name, key, _, version) = self._history, change
         changes, versions = history.changes, history.versions
         versions[name] = versions[name][0] if name in versions else history.gone, version
         number = self.oldest + len(changes)
@@ -95,25 +95,45 @@ class Recorder:
             # Each change also counts for its share of the limit on their number.
             self.checkpoint_room -= size + _MAX_KEPT_BYTES // _MAX_KEPT_CHANGES
             if self.checkpoint_room < 0:
-                self.checkpoint, self.checkpoint_room = version, _MAX_KEPT_BYTES // 2
-                moment._changes("newest", ...)
-                moment._changes("newest_with_prefix", ...)
+                self._set_checkpoint(version)
         while (
             len(changes) > _MAX_KEPT_CHANGES or self.size + (self.extra_size if counts_extra else 0) > _MAX_KEPT_BYTES
         ):
-            old = changes.pop(self.oldest)
-            self.oldest += 1
-            self.size -= old.size
-            if self.extra_size:
-                self.extra_size -= extra_size(old.name, old.key)
-            _, newest = versions.get(old.name, (0, 0))
-            if newest > old.version or history.items.count(old.name):
-                versions[old.name] = old.version, newest
-            else:
-                versions.pop(old.name, None)
-                history.gone = old.version
-                # Without a later checkpoint, `gone` is the version of every absent dict.
-                moment._changes("newest", old.name if old.version <= self.checkpoint else ...)
+            self._discard(self.oldest)
+
+    def clear(self) -> None:
+        """Discards all changes. The checkpoint wakes the readers that have missed some, so that they begin again."""
+        changes = self._history.changes
+        if not changes:
+            return
+
+        self._set_checkpoint(max(self.checkpoint, *(change.version for change in changes.values())))
+        for number in sorted(changes):
+            self._discard(number)
+        self.size = self.extra_size = 0  # a partial write in an older format has left them too high or too low
+
+    def _set_checkpoint(self, version: int) -> None:
+        self.checkpoint, self.checkpoint_room = version, _MAX_KEPT_BYTES // 2
+        self._moment._changes("newest", ...)
+        self._moment._changes("newest_with_prefix", ...)
+
+    def _discard(self, number: int) -> None:
+        """Discards the oldest change, which has this number."""
+        history, versions = self._history, self._history.versions
+        old = history.changes.pop(number)
+        self.oldest += 1
+        self.size -= old.size
+        if self.extra_size:
+            self.extra_size -= extra_size(old.name, old.key)
+
+        _, newest = versions.get(old.name, (0, 0))
+        if newest > old.version or history.items.count(old.name):
+            versions[old.name] = old.version, newest
+        else:
+            versions.pop(old.name, None)
+            history.gone = old.version
+            # Without a later checkpoint, `gone` is the version of every absent dict.
+            self._moment._changes("newest", old.name if old.version <= self.checkpoint else ...)
 
 
 def changes_after(

@@ -15,7 +15,7 @@ import math
 import time
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, compress, islice, repeat
-from typing import Annotated, ClassVar, Final, Literal, NamedTuple
+from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
 
 from msgspec import Meta, msgpack
 
@@ -27,7 +27,13 @@ from ..._classes.definition.costs import collect_result, costs, reserve_result
 from ..._classes.definition.format_markers import Added, Derived, added_in, internal_in
 from ..._classes.definition.signature import wrong_call
 from ..._context.moment import RUNNING, Moment
-from ..._formats import CHANGE_VERSION_FORMAT, DECLARED_WRITE_FORMAT, INLINE_TTL_FORMAT, PARTIAL_WRITE_FORMAT
+from ..._formats import (
+    CHANGE_VERSION_FORMAT,
+    DECLARED_WRITE_FORMAT,
+    HISTORY_ERASURE_FORMAT,
+    INLINE_TTL_FORMAT,
+    PARTIAL_WRITE_FORMAT,
+)
 from ..._old_data.format_1_messages import message_in
 from .._common.declaration import kit_part
 from .._common.declared_fields import DeclaredFields, decode_fields
@@ -423,7 +429,7 @@ class Dicts(Timed):
                 for length in lengths:
                     changed.update(("newest_with_prefix", name, key[:length]) for key in values)
         has_own_ttls = (format := moment._format) >= INLINE_TTL_FORMAT
-        recorder = Recorder(self, moment, self._checkpoint_version, self._checkpoint_room, self._extra_history_size)
+        recorder = self._recorder(moment)
         try:
             for (key, data), version, change_version in zip(values.items(), key_versions, change_versions):
                 # A command of the application can pass any value, and an invalid TTL would stop all keys from expiring.
@@ -446,6 +452,9 @@ class Dicts(Timed):
             self._save_history(recorder, has_totals=format >= PARTIAL_WRITE_FORMAT)
             raise
         self._save_history(recorder, has_totals=True)
+
+    def _recorder(self, moment: Moment) -> Recorder:
+        return Recorder(self, moment, self._checkpoint_version, self._checkpoint_room, self._extra_history_size)
 
     def _save_history(self, recorder: Recorder, *, has_totals: bool) -> None:
         """Older library formats lose the totals of a write that has failed halfway."""
@@ -536,6 +545,19 @@ class Dicts(Timed):
         return self._caches.info(name)
 
     # ---- changes -----------------------------------------------------------------------------------------------------
+
+    def __raftify_history__(self) -> Iterator[Any]:
+        if self.changes:
+            yield type(self).forget_changes
+
+    @added_in(HISTORY_ERASURE_FORMAT)
+    @costs()
+    @command(frees_space=True)
+    def forget_changes(self) -> None:
+        """Discards the retained changes of all dicts, which hold deleted keys and overwritten values."""
+        recorder = self._recorder(self.raft)
+        recorder.clear()
+        self._save_history(recorder, has_totals=True)
 
     @query
     def changes_since(self, name: str, version: int) -> Changes:

@@ -61,7 +61,7 @@ def has_secret(directory):
 
 
 async def test_an_export_and_an_import_erase_retired_values(tmp_path, logs, caplog):
-    """This is the procedure in docs/maintain.md."""
+    """This is the procedure in docs/reference/limits/recovery.md."""
     club = load(retiring(RETIRED)).Club
     async with one_node(logs, club()) as raft:
         await table(tmp_path, "export", raft.addr, "--file", "all.jsonl")

@@ -89,6 +89,9 @@ class OrdinaryUse:
                 )
             case 18:
                 call("_channels", *rng.choice([("publish_messages", [(name, data)]), ("delete_messages", name)]))
+            case 19 if index % 8 == 0:
+                call("dicts", "forget_changes")
+                call("_channels", "forget_messages")
             case _:
                 part = rng.choice(["dicts", "leases", "queues"])
                 call(part, "pass_time", 1, float(index), index)

@@ -97,35 +97,19 @@ def has_secret(path: Path) -> bool:
     return any(SECRET.encode() in file.read_bytes() for file in files)
 
 
-@pytest.mark.deep
-def test_a_restore_erases_a_deleted_value(workspace: Workspace) -> None:
-    with three_until_stopped(workspace):
-        put(workspace, "secret", SECRET)
-        run(workspace, "raftify_cli table delete 127.0.0.1:7001 data secret")
-        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 cluster.snapshot")
-    assert has_secret(workspace.directory / "logs")
-    assert not has_secret(workspace.directory / "cluster.snapshot")
-
-    run(workspace, code_of("after all nodes have ended"))
-    with three_until_stopped(workspace):
-        assert sorted(contents(workspace)) == ["node-1", "node-2", "node-3"]
-    assert not has_secret(workspace.directory / "logs")
-
-
-@pytest.mark.deep
-def test_an_export_erases_a_value_that_was_returned_to_a_crashed_client(workspace: Workspace) -> None:
+def test_erase_removes_a_value_that_was_returned_to_a_crashed_client(workspace: Workspace) -> None:
     (workspace.directory / "client.py").write_text(CRASHING_CLIENT)
-    with three_until_stopped(workspace):
+    with three_in(workspace):
         put(workspace, "secret", SECRET)
         run(workspace, "python client.py")
-        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 cluster.snapshot")
-    assert has_secret(workspace.directory / "cluster.snapshot")
+        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 earlier.snapshot")
+        assert has_secret(workspace.directory / "earlier.snapshot")
+        assert has_secret(workspace.directory / "logs")
 
-    run(workspace, "raftify_cli table export cluster.snapshot --file all.jsonl")
-    shutil.rmtree(workspace.directory / "logs")
-    with three_until_stopped(workspace):
-        run(workspace, "raftify_cli table import 127.0.0.1:7001 all.jsonl --overwrite")
+        assert "on nodes 1, 2, 3" in run(workspace, code_of("erase deleted data"))
+        run(workspace, "raftify_cli snapshot save 127.0.0.1:7001 later.snapshot")
         assert contents(workspace)["secret"] == "erased"
+    assert not has_secret(workspace.directory / "later.snapshot")
     assert not has_secret(workspace.directory / "logs")
 
 

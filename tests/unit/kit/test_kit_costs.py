@@ -193,6 +193,7 @@ CASES = [
         (Dicts.touch_key, "d", "k", 5.0),
         (Dicts.replace_key, "d", "k", LIST, None),
         (Dicts.clear_keys, "d", "", None),
+        (Dicts.forget_changes,),
         (Dicts.hit_sliding_window, "d", "new", 1, 10, "k", 0.5, 5.0),
         (Dicts.hit_moving_window, "d", "k", 1, 10, 5.0, 0.0),
         (Dicts.hit_moving_window, "d", "w", 100, 10, 5.0, 0.0),
@@ -291,7 +292,9 @@ CASES = [
         (Queues.all_timers,),
         (Queues.timer_named, "00001"),
     ),
-    *cases(large_messages, (Channels.delete_messages, "c"), (Channels.messages_after, "c", 0)),
+    *cases(
+        large_messages, (Channels.delete_messages, "c"), (Channels.forget_messages,), (Channels.messages_after, "c", 0)
+    ),
     # These calls multiply their arguments.
     *cases(
         empty,

@@ -9,13 +9,13 @@ from raftify_ffi.kit import SharedState
 
 #: By part: the commands that are always accepted, and the commands that are always rejected.
 ACCEPTED = {
-    "dicts": "clear_keys touch_key evict_cached_keys",
+    "dicts": "clear_keys touch_key evict_cached_keys forget_changes",
     "sets": "discard",
     "leases": "renew release break_lease",
     "queues": "take take_all take_from_queues leave leave_queues renew renew_jobs done done_all fail revive remove "
     "purge_jobs delete cancel_timer done_late dead_letter_job expire_queue throttle_timers evict_fired_timers",
     "limits": "cancel_permits reset_limit evict_idle_limits",
-    "_channels": "delete_messages evict_channel_messages",
+    "_channels": "delete_messages evict_channel_messages forget_messages",
     "_quotas": "set_prefix_quota",
 }
 REJECTED = {"queues": "put put_all"}
