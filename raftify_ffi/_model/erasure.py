@@ -12,7 +12,7 @@ class ErasureStatus:
     index: int
     #: The members that have not confirmed it.
     waiting_for: tuple[int, ...] = ()
-    #: Those of them that this node cannot reach.
+    #: The unconfirmed members that this node cannot reach.
     absent: tuple[int, ...] = ()
     #: Why some of the others cannot continue, and what to do about it, by member.
     obstacles: Mapping[int, str] = field(default_factory=dict)

@@ -48,7 +48,7 @@ class Secrets(dict):
         return self[purpose]
 
     def found_in(self, path):
-        """Returns the purposes of those that are in a file, or in any file of a directory."""
+        """Returns the purposes of the secrets in a file, or in any file of a directory."""
         contents = []
         for file in (path, *path.rglob("*")):
             with suppress(FileNotFoundError, IsADirectoryError):

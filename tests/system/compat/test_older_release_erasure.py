@@ -63,7 +63,7 @@ def test_a_member_on_the_older_release_erases_only_once_it_is_upgraded(tmp_path)
             node.restart(new, graceful=True)
         for leader in (cluster[3], cluster[1]):
             cluster.transfer(leader)
-            with pytest.raises((InvalidArgument, MembershipError), match="older version|upgrade"):
+            with pytest.raises((InvalidArgument, MembershipError), match=r"older version|upgrade"):
                 client.erase(timeout=TIMEOUT)
         assert holders() == {"node-1", "node-2", "node-3"}
 

@@ -64,7 +64,7 @@ pub struct ErasureStatus {
     pub index: u64,
     /// The members that have not confirmed it.
     pub waiting_for: Vec<NodeId>,
-    /// Those of them that this node cannot reach.
+    /// The unconfirmed members that this node cannot reach.
     pub absent: Vec<NodeId>,
     /// Why some of the others cannot continue.
     pub obstacles: BTreeMap<NodeId, String>,
