@@ -42,6 +42,7 @@ def test_every_block_of_deploy_and_maintain_is_run() -> None:
         "while two of the nodes run",
         "while the nodes run",
         "after all nodes have ended",
+        "erase deleted data",
         "beside the running cluster",
         "after a majority was lost",
         "after the recovery",
