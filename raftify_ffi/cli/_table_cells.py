@@ -54,8 +54,8 @@ def _kind_of(members: list[Member]) -> str:
 class CellReaders:
     """Makes the functions that turn the cells of one file into JSON. They raise `InvalidValue`."""
 
-    def __init__(self, numbers: Numbers, date_order: str | None) -> None:
-        self._numbers, self._date_order = numbers, date_order
+    def __init__(self, numbers: Numbers, date_order: str | None, *, has_tabs: bool) -> None:
+        self._numbers, self._date_order, self._has_tabs = numbers, date_order, has_tabs
 
     def for_csv(self, column: str, members: list[Member], *, may_be_absent: bool = False) -> Callable[[Any], Any]:
         """The function takes a string, or None for an empty cell without quotes."""
@@ -65,6 +65,10 @@ class CellReaders:
         empty = None if is_nullable else "" if is_text and not may_be_absent else ABSENT
 
         def read_text(cell: str | None) -> Any:
+            if self._has_tabs and cell == "\\N":
+                raise InvalidValue(
+                    "it may be text, or NULL in PostgreSQL's text format; write the file with commas, as `psql --csv` does"
+                )
             return empty if cell is None else parse(cell)
 
         def read_other(cell: str | None) -> Any:

@@ -1,6 +1,7 @@
 """Decides what the columns of a CSV file, or the names in a JSON object, mean for one table."""
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -12,7 +13,6 @@ from .._values.json.json_text import InvalidValue, at, quoted
 from .._values.json.json_wrapped import has_secrets
 from .._values.types.stored_types import NONE, Member
 from ._exit import InvalidUsage
-from ._table_arguments import as_word
 from ._table_cells import ABSENT, CellReaders, without_guard
 
 #: Takes the cells of a row, and returns its encoded key and value. Raises `InvalidValue`.
@@ -40,6 +40,12 @@ def _simplified(name: str) -> str:
     return re.sub(r"[\W_]+", "", name).casefold() or name
 
 
+def _positions(option: str, names: Sequence[str]) -> list[int]:
+    """Returns the columns that an option names. An exact name tells `tax %` from `tax`."""
+    exact = [number for number, name in enumerate(names) if name == option]
+    return exact or [number for number, name in enumerate(names) if _simplified(name) == _simplified(option)]
+
+
 class _Column(NamedTuple):
     position: int
     name: str
@@ -54,8 +60,7 @@ class Columns:
         self._table = table
         self._key = list(key) or key_columns(table)
         self._has_default_key = not key
-        self._renames = {_simplified(column): field for column, field in renames.items()}
-        self._ignored = set(map(_simplified, ignored))
+        self._renames, self._ignored = renames, ignored
         self._shows_values = not has_secrets(table.value_type)
 
         if len(self._key) not in (1, len(key_types(table))):
@@ -65,9 +70,16 @@ class Columns:
         for field in self._fields:
             self._similar_fields.setdefault(_simplified(field), []).append(field)
 
+    def is_header(self, names: Sequence[str]) -> bool:
+        """Whether a line names the key and a part of the row."""
+        keys = [self._key_positions(key, names) for key in self._key]
+        others = (name for number, name in enumerate(names) if not any(number in found for found in keys))
+        return all(keys) and any(map(self.is_known if self._fields else str.strip, others))
+
     def is_known(self, name: str) -> bool:
-        is_key = any(self._is_column_for(key, name) for key in self._key)
-        return is_key or self._field_of(name) is not None or _simplified(name) == VALUE_COLUMN
+        (meaning,) = self._renamed([name])
+        is_key = any(self._key_positions(key, [name]) for key in self._key)
+        return is_key or self._field_of(meaning) is not None or _simplified(meaning) == VALUE_COLUMN
 
     def scanned_row(self, item: dict[str, Any]) -> tuple[bytes, bytes] | None:
         """Returns None unless the object is a row as `table scan` prints it."""
@@ -81,14 +93,14 @@ class Columns:
             "value", self._table.value.from_json, item["value"]
         )
 
-    def _renamed(self, name: str) -> str:
-        return self._renames.get(_simplified(name), name)
+    def _renamed(self, names: Sequence[str]) -> list[str]:
+        fields = {number: field for column, field in self._renames.items() for number in _positions(column, names)}
+        return [fields.get(number, name) for number, name in enumerate(names)]
 
-    def _is_column_for(self, key: str, name: str) -> bool:
-        return _simplified(key) in (_simplified(name), _simplified(self._renamed(name)))
+    def _key_positions(self, key: str, names: Sequence[str]) -> list[int]:
+        return _positions(key, names) or _positions(key, self._renamed(names))
 
     def _field_of(self, name: str) -> str | None:
-        name = self._renamed(name)
         similar = self._similar_fields.get(_simplified(name), [])
         return name if name in self._fields else similar[0] if len(similar) == 1 else None
 
@@ -108,10 +120,12 @@ class Columns:
         key = [column(position, members, True) for position, members in zip(key_positions, types)]
         is_split_key = table.key.is_tuple and len(key) == len(key_types(table))
 
-        used = [number for number, name in enumerate(names) if _simplified(name) not in self._ignored]
+        ignored = {number for option in self._ignored for number in _positions(option, names)}
+        used = [number for number in range(len(names)) if number not in ignored]
         unnamed = [number for number in used if is_csv and not names[number]]
         others = [number for number in used if number not in (*unnamed, *key_positions)]
-        if whole := self._is_whole_row([names[number] for number in others]):
+        meanings = self._renamed(names)
+        if whole := self._is_whole_row([meanings[number] for number in others]):
             fields = {VALUE_COLUMN: column(others[0], table.value_type)}
         else:
             found = self._fields_in(names, [number for number in used if number not in unnamed], key_positions)
@@ -132,18 +146,15 @@ class Columns:
         return read_row
 
     def _key_position(self, key: str, names: Sequence[str]) -> int:
-        found = [number for number, name in enumerate(names) if self._is_column_for(key, name)]
-        if found:
-            return names.index(key) if key in names else found[0]
+        if found := self._key_positions(key, names):
+            return found[0]
         listed = f" of {', '.join(names):.300}" if self._shows_values and names else ""
         raise InvalidValue(f"it has no column {key} for the key; pass --key with one{listed or ' that it has'}")
 
     def _is_whole_row(self, names: list[str]) -> bool:
-        """Takes the columns besides the key."""
+        """Takes the columns besides the key, after their renaming."""
         if self._fields or self._entry_type() is not None:
-            return [_simplified(self._renamed(name)) for name in names] == [VALUE_COLUMN] and not self._field_of(
-                names[0]
-            )
+            return list(map(_simplified, names)) == [VALUE_COLUMN] and not self._field_of(names[0])
         if len(names) != 1:
             raise InvalidValue(
                 f"a row of {self._table.name} is one {self._table.value_text}, but there are {len(names)} columns "
@@ -164,18 +175,22 @@ class Columns:
 
     def _fields_in(self, names: Sequence[str], positions: list[int], key_positions: list[int]) -> dict[str, int]:
         found: dict[str, int] = {}
+        meanings = self._renamed(names)
         for position in positions:
-            name = names[position]
-            field = self._field_of(name)
+            name, meaning = names[position], meanings[position]
+            field = self._field_of(meaning)
             if field is None and position in key_positions:
                 continue
             if field is None and self._fields:
+                missing = "no field" if meaning == name else f"no field {meaning}"
+                advice = other_names(meaning, sorted(self._fields.keys() - {UNSET_KEY}))
+                word = shlex.quote(" ".join(name.split()))
                 raise InvalidValue(
-                    f"{self._table.name} has no field for the column {name}; {other_names(name, sorted(self._fields.keys() - {UNSET_KEY}))}. Pass "
-                    f"--rename {as_word(name)}=FIELD, or --ignore {as_word(name)} to discard its values"
+                    f"{self._table.name} has {missing} for the column {name}; {advice}. Pass --rename {word}=FIELD, or "
+                    f"--ignore {word} to discard its values"
                 )
 
-            field = field or self._renamed(name)
+            field = field or meaning
             if field in found:
                 raise InvalidValue(
                     f"the columns {names[found[field]]} and {name} both mean {field}; rename or remove one"

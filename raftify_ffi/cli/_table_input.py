@@ -24,6 +24,8 @@ _NOT_PADDING: Final = re.compile(f"[^{_PADDING}]")
 _SEPARATORS: Final = ",;\t|"
 #: The header of a CSV file must be within this many lines.
 _MAX_HEADER_LINE: Final = 100
+#: The line below the header of a table that `psql` has padded with spaces.
+_PSQL_RULE: Final = re.compile(r"-+(\+-+)+")
 
 
 class Input:
@@ -204,10 +206,11 @@ class JsonValues:
 class CsvRows:
     """The rows below a header. As in PostgreSQL, an empty cell is None, unless it has quotes.
 
-    The header is the first line with the most names that `is_known` accepts. It also decides the separator.
+    The header is the first line that `is_header` accepts, or else the one with the most known names. It also decides
+    the separator.
     """
 
-    def __init__(self, source: Input, is_known: Callable[[str], bool]) -> None:
+    def __init__(self, source: Input, is_header: Callable[[list[str]], bool], is_known: Callable[[str], bool]) -> None:
         self._source = source
         csv.field_size_limit(_MAX_CHARACTERS)
         lines = self._lines()
@@ -218,7 +221,9 @@ class CsvRows:
 
         def rank(candidate: tuple[int, str]) -> tuple[int, ...]:
             names = names_in(*candidate)
-            return sum(map(is_known, names)), any(map(str.strip, names)), -candidate[0], len(names)
+            position = len(start) - candidate[0]
+            known = sum(map(is_known, names))
+            return position if is_header(names) else 0, known, any(map(str.strip, names)), position, len(names)
 
         self._skipped, self.separator = max(((n, one) for n in range(len(start)) for one in _SEPARATORS), key=rank)
         _, *later_names = names_in(self._skipped, self.separator)
@@ -263,11 +268,17 @@ class CsvRows:
         named = max((number for number, name in enumerate(self.names, 1) if name), default=0)
         for cells in self._rows:
             if len(cells) != width:
+                if _PSQL_RULE.fullmatch(cells[0] or ""):
+                    raise self._source.error("psql has padded this table with spaces; write it with `psql --csv`")
                 if len(cells) < named or any(cells[width:]):
                     raise self._source.error(
                         f"the header has {named} columns, but this line has {len(cells)}; put quotes around each cell "
                         f"that contains {self.separator!r}, or remove the line if it is not a row"
                     )
                 cells = (cells + [None] * width)[:width]
-            if cells != self._header:  # joined files repeat it
+            if not self._repeats_header(cells):
                 yield cells
+
+    def _repeats_header(self, cells: list[Any]) -> bool:
+        """Joined files do. A byte order mark then keeps the quotes in the first cell."""
+        return cells[1:] == self._header[1:] and (cells[0] or "").strip(f'{_PADDING}"') == self.names[0].strip('"')

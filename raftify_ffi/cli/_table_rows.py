@@ -114,9 +114,9 @@ def table_rows(
     source: Input, table: str, columns: Columns, decimal: str | None, date_order: str | None
 ) -> Iterator[Write]:
     """Yields the rows of a CSV file, or the objects of a JSON file."""
-    rows = CsvRows(source, columns.is_known) if source.is_csv else None
+    rows = CsvRows(source, columns.is_header, columns.is_known) if source.is_csv else None
     numbers = Numbers(source, decimal, expects_point=rows is None or rows.separator != ";")
-    cells = CellReaders(numbers, date_order)
+    cells = CellReaders(numbers, date_order, has_tabs=rows is not None and rows.separator == "\t")
 
     @functools.lru_cache(_MAX_SHAPES)
     def reader(names: tuple[str, ...]) -> ReadRow:

@@ -78,6 +78,7 @@ class Numbers:
         if text.isascii() and text.isdigit() and len(text) <= _MAX_DIGITS:
             return int(text)
 
+        self._expects_point &= "." not in text  # 1.000 is an unusual way to write 1
         number = self.read(column, text)
         if "e" in text.lower():
             raise InvalidValue("a number with an exponent may have been rounded; write all its digits")

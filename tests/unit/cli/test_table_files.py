@@ -122,8 +122,10 @@ def rows(club, name):
         (json.dumps(OBJECTS, indent=2), ""),
         ("\n".join(map(json.dumps, OBJECTS)), ""),
         ("\r\n".join(json.dumps(one, indent=1) for one in OBJECTS), ""),
+        ("\ufeff" + CLEAN + '\ufeff"id"' + HEADER.removeprefix("id"), ""),
+        (CLEAN.replace("\n", ",-1\n").replace("plan,-1", "plan,visits %"), "--ignore 'visits %'"),
     ],
-    ids=range(13),
+    ids=range(15),
 )
 async def test_each_way_of_writing_a_file_gives_the_same_rows(club, load, monkeypatch, text, options):
     monkeypatch.setattr(_table_input, "_PIECE_CHARACTERS", 7)
@@ -131,7 +133,7 @@ async def test_each_way_of_writing_a_file_gives_the_same_rows(club, load, monkey
 
     assert (done.stdout, done.stderr) == ("imported 2 rows into members\n", "")
     found = await rows(club, "members")
-    found[2].is_active &= "--ignore" not in options
+    found[2].is_active &= "--ignore is_active" not in options
     assert found == MEMBERS
 
 
@@ -169,8 +171,12 @@ async def test_each_way_of_writing_a_file_gives_the_same_rows(club, load, monkey
         (json.dumps({"count": 2, "results": OBJECTS}), "If the rows are in results, extract that array"),
         ('[{"id": null}]', "item 1: column id is empty"),
         ("[[1, 2]]", "item 1: expected an object"),
+        ("id,full_name,balance,joined\n3,Cy,0,2027-01-02\n" + CLEAN, "line 3: the header has 4 columns"),
+        (HEADER + "1,A,0,2027-01-02,,1.000,", "line 2: column visits: 1.000 is ambiguous"),
+        ("id\tfull_name\n1\t\\N\n", "it may be text, or NULL in PostgreSQL's text format"),
+        (" id | full_name \n----+-----------\n  1 | Ann\n", "line 2: psql has padded this table"),
     ],
-    ids=range(28),
+    ids=range(32),
 )
 async def test_a_mistake_or_an_ambiguity_is_named_before_anything_is_written(club, load, text, message):
     assert message in failure(await load(text), ExitCode.USAGE)
@@ -198,12 +204,25 @@ async def test_the_forms_of_psql_are_read(club, load):
         ("pets", "", "key,type,lives,trick\n1,Cat,9,\n2,Dog,,sit", {1: Cat(9), 2: Dog("sit")}),
         ("notes", "--key who,day", "day|text|who\n2027-01-02|007|ann", {("ann", date(2027, 1, 2)): "007"}),
         ("notes", "", '[{"key": ["ann", "2027-01-02"], "value": "x"}]', {("ann", date(2027, 1, 2)): "x"}),
+        ("anything", "--key id", "id,en\nhi,Hi\nid,ID\n", {"hi": {"en": "Hi"}, "id": {"en": "ID"}}),
+        ("anything", "--key id --rename 'a %=b'", "id,a,a %\nx,1,2", {"x": {"a": 1, "b": 2}}),
         ("anything", "--key id", '{"id": 7, "a": [1], "b": null}', {"7": {"a": [1], "b": None}}),
     ],
 )
 async def test_other_kinds_of_rows_and_keys_are_read(club, load, name, options, text, expected):
     assert (await load(text, f"--table {name} {options}")).stderr == ""
     assert await rows(club, name) == expected
+
+
+async def test_the_advice_for_an_unknown_column_works(club, load):
+    text = CLEAN.replace("visits", "#")
+    advice = failure(await load(text), ExitCode.USAGE).partition("Pass ")[2].partition(", or")[0]
+    options = f"--table members --key id {advice}"
+
+    mistyped = await load(text, options.replace("FIELD", "visit"))
+    assert "no field visit for the column #; the closest is visits" in failure(mistyped, ExitCode.USAGE)
+    assert (await load(text, options.replace("FIELD", "visits"))).stderr == ""
+    assert await rows(club, "members") == MEMBERS
 
 
 async def test_rows_without_a_table_get_advice_that_works(load):
