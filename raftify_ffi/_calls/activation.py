@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from .._classes.definition.description import Description
 from .._classes.definition.interface import LIBRARY
-from .._errors import ApplyError, FormatTooNew, InvalidArgument
+from .._errors import ApplyError, FormatTooNew, InvalidArgument, MembershipError
 from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._formats import CARRY_OVER_FORMAT
 from .._model.status import LibraryFormat
@@ -43,7 +43,10 @@ async def check_activation(caller: Caller, version: int, timeout: Timeout, defau
         obstacle = description.obstacle or await _wait_for_zones(caller, description, status.format, limit, begun)
         if description.is_rehearsed and not (obstacle or force):
             rehearsal_begun = time.monotonic()
-            obstacle = (await rehearse(caller, version, None, limit)).obstacle
+            outcome = await rehearse(caller, version, None, limit)
+            if outcome.is_about_members:
+                raise MembershipError(outcome.obstacle, committed=False)
+            obstacle = outcome.obstacle
             begun += time.monotonic() - rehearsal_begun
         if obstacle:
             raise ApplyError(

@@ -29,7 +29,10 @@ class Outcome(msgspec.Struct, frozen=True):
     node_id: int
     #: Why the version must not be activated.
     obstacle: str = ""
-    #: For one node: the last command in the state that it has used, and the hash of the result.
+    #: Whether that is because the members have different releases.
+    is_about_members: bool = False
+    #: For one node: its hash of the version, the last command in the state that it has used, and the hash of the result.
+    definition: str = ""
     last_command: int = 0
     digest: bytes = b""
 

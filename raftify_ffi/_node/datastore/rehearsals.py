@@ -80,7 +80,7 @@ class Rehearsals:
     async def _serve(self, request: Rehearse) -> None:
         try:
             if request.index is None:
-                outcome = Outcome(self._node.node_id, await self._obstacle_in_cluster(request.version))
+                outcome = await self._outcome_of_cluster(request.version)
             else:
                 outcome = await self._own_outcome(request.version, request.index)
         except Exception as error:
@@ -94,14 +94,16 @@ class Rehearsals:
 
     # ---- the cluster -------------------------------------------------------------------------------------------------
 
-    async def _obstacle_in_cluster(self, version: int) -> str:
+    async def _outcome_of_cluster(self, version: int) -> Outcome:
         for _ in range(_ATTEMPTS):
             outcomes = await self._outcomes_of_members(version)
-            if obstacle := next((one.obstacle for one in outcomes if one.obstacle), ""):
-                return obstacle
+            if refusal := next((one for one in outcomes if one.obstacle), None):
+                return refusal
             if len({one.last_command for one in outcomes}) == 1:
-                return "" if len({one.digest for one in outcomes}) == 1 else DIFFERENT_STATES
-        return _not_rehearsed("the members cannot", "their snapshots and logs have not led to the same index")
+                return _compared(version, outcomes)
+
+        reason = "their snapshots and logs have not led to the same index"
+        return Outcome(self._node.node_id, _not_rehearsed("the members cannot", reason))
 
     async def _outcomes_of_members(self, version: int) -> list[Outcome]:
         """Returns at least two, because a node also runs `upgrade` again when it replays its log."""
@@ -154,7 +156,28 @@ class Rehearsals:
         rehearsed = await rehearse_upgrade(copy, version, format)
         if rehearsed.error is not None and is_node_fault(rehearsed.error):
             raise rehearsed.error
-        return Outcome(self._node.node_id, rehearsed.obstacle, last_command, await copy.whole_digest())
+        return Outcome(
+            self._node.node_id,
+            rehearsed.obstacle,
+            definition=dict(copy.facts.supported_versions)[version],
+            last_command=last_command,
+            digest=await copy.whole_digest(),
+        )
+
+
+def _compared(version: int, outcomes: list[Outcome]) -> Outcome:
+    own, *others = outcomes
+    differing = next((one for one in others if one.digest != own.digest), None)
+    if differing is None:
+        return Outcome(own.node_id)
+    if differing.definition == own.definition:
+        return Outcome(own.node_id, DIFFERENT_STATES)
+
+    text = (
+        f"node {differing.node_id} and node {own.node_id} define version {version} of the state machine differently; run "
+        "the same application on all members, with the same defaults"
+    )
+    return Outcome(own.node_id, text, is_about_members=True)
 
 
 def _not_rehearsed(who: str, reason: object) -> str:
