@@ -182,7 +182,7 @@ class StoreFacts:
     obstacles: Mapping[int, str] = field(default_factory=dict)
     #: Whether the next version is activated as soon as every member supports it.
     activates_versions: bool = False
-    #: The versions whose activation the members rehearse first. The engine must not activate them by itself.
+    #: The versions whose activation the members rehearse first. The engine must not activate them automatically.
     rehearsed_versions: frozenset[int] = frozenset()
 
     #: The newest library format that the store wants activated, if that is older than `Store.format`.

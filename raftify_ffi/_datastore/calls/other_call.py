@@ -123,7 +123,7 @@ class OtherCall:
             self._kept = losses
             return bool(losses)
 
-        # A value that has changed nothing does not belong to that argument: the command resets the field by itself.
+        # A value that has changed nothing does not belong to that argument: the command resets the field regardless.
         self._is_final, tested = True, self._kept
         self._kept = {
             key: loss

@@ -37,7 +37,7 @@ class Loss:
 
     record: StoredRecord
     data: bytes
-    #: Whether the command has stored that very object. Otherwise it may have reset the field by itself.
+    #: Whether the command has stored the argument's own object. Otherwise it may have reset the field on purpose.
     is_certain: bool
     #: How many records have lost the value.
     count: int = 0

@@ -45,14 +45,14 @@ class ResultCompletion(ResultConversion):
         if found is None:
             found = self._with_defaults(record, wanted)
         elif not lists_fields and found.type.cls is record.cls:
-            wanted = self._used.names_in(found.type)  # a caller ignores those that it lacks
+            wanted = self._used.names_in(found.type)  # a caller ignores unknown fields
 
         if found is not None:
             self._add(converted, record, found, wanted)
         return converted
 
     def _with_defaults(self, record: Record, wanted: list[str]) -> FoundRecord | None:
-        """For a record that the method has built. Raises `HiddenValue` if a stored value could belong into it."""
+        """For a record that the method has built. Raises `HiddenValue` if a stored value could affect it."""
         for cls, names in self._used.needed.items():
             # The caller's release may fill a field of an unstored record from any stored one.
             is_unrelated = record.cls in self._stored and names.isdisjoint(wanted)

@@ -11,7 +11,7 @@ from ..._machine.base import Machine
 from ..._util.escape import escape
 
 _ADVICE: Final = (
-    "Every node runs `upgrade` by itself. Derive each value from the old data, for example with uuid5() or sorted(), or use "
+    "Every node runs `upgrade` separately. Derive each value from the old data, for example with uuid5() or sorted(), or use "
     "self.raft.now and self.raft.random. For other values, add the field with the default None, and backfill it with a command"
 )
 DIFFERENT_STATES: Final = (

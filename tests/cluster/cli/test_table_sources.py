@@ -154,7 +154,7 @@ async def test_a_migration_is_read_only_from_a_later_snapshot(tmp_path):
         snapshots = logs / "node-1" / "snapshots"
         snapshots.rename(logs / "hidden")
         snapshots.symlink_to(logs / "missing")
-        await raft.set_version(2)
+        await raft.set_version(2, force=True)  # a rehearsal would need the snapshot
         await raft.call(second.Desk.put, "carl")
     snapshots.unlink()
     (logs / "hidden").rename(snapshots)
