@@ -19,8 +19,8 @@ from ..._values.constraints.declared import Scope
 from ..._values.types.annotations import Kind
 from ..._values.types.type_info import patterns_in_models, type_info, without_patterns
 from .arguments import ArgumentCodec, Arguments
-from .old_data.matched_arguments import MatchedArguments
 from .zoned_calls import plain_arguments
+lazy from .old_data.matched_arguments import MatchedArguments
 
 #: Takes the place of the state when the leader reads a call that it may log. The state may have an older format.
 BEFORE_LOG: Final = SimpleNamespace({RESERVED_ATTRIBUTE: Moment()})
