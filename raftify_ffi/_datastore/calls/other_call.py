@@ -17,6 +17,7 @@ from ..._classes.definition.zoned_calls import unmarked
 from ..._context.moment import RUNNING
 from ..._errors import OTHER_RELEASE, UNKNOWN_VALUE, Refused
 from ..._model.isolation import Ended
+from ..._tables.typed import Table
 from ..rows.row_type import RowType
 from ..rows.used_records import UsedRecords
 from .across_releases import NotedArguments
@@ -78,6 +79,8 @@ class OtherCall:
             self._used = RUNNING.used_records = UsedRecords(includes_retired=bool(fields))
         try:
             self._result = self._function(*arguments, **named)
+            if self._used is not None and isinstance(self._result, Table):
+                self._result = dict(self._result.items())  # the encoder would decode the rows unobserved
         finally:
             RUNNING.used_records = None
         return self._result

@@ -252,6 +252,14 @@ async def test_an_older_node_returns_the_stored_values(kind, lists_fields):
     assert call(pair, old.Desk.get, "ann", lists_fields=lists_fields) == old.User(email="a")
 
 
+async def test_an_older_node_returns_the_stored_values_of_a_whole_table():
+    old, new = releases("return self.users", result="dict[str, User]")
+    pair = await with_ban(new, old)
+
+    for method in (new.Desk.ask, new.Desk.act):
+        assert call(pair, method) == {"ann": new.User("a", True), "bob": new.User("b")}
+
+
 async def test_an_older_leader_returns_the_value_of_a_row_that_it_has_changed():
     for change in (
         "self.users['ann'].email = 'x'",
