@@ -39,7 +39,7 @@ class CallObserver:
     """Holds a tool id only from `start` to `stop`. Without a free one, it observes nothing.
 
     Python reports the calls of all threads. Each uses up one of `calls_left`, but only those of the thread that created
-    the observer are recorded.
+    the observer are recorded. Once none are left, the sites that other threads reach are no longer observed.
     """
 
     def __init__(self, calls_left: int) -> None:
@@ -75,13 +75,12 @@ class CallObserver:
 
     def _on_call(self, code: CodeType, offset: int, function: Any, argument: Any) -> object:
         self.calls_left -= 1
-        if self.calls_left <= 0:
-            return self._disable(code)
+        is_seeding = code is SEED_CODE or code is SETSTATE_CODE  # these sites stay enabled, or a seed would be missed
         if threading.get_ident() != self._thread:
-            return None
+            return self._disable(code) if self.calls_left <= 0 and not is_seeding else None
 
         try:
-            if code is SEED_CODE or code is SETSTATE_CODE:  # these sites stay enabled, or a seed would be missed
+            if is_seeding:
                 self._sources.note_seeding(sys._getframe(1))
                 return None
 

@@ -372,6 +372,18 @@ def test_a_busy_thread_ends_the_observation(load: Load) -> None:
     assert not run(replica)
 
 
+def test_a_busy_thread_does_not_hide_the_later_calls_of_the_run(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node keeps serving while it rehearses a migration."""
+    monkeypatch.setattr("raftify_ffi._checks.mistakes.calls._MAX_OBSERVED_CALLS", 1000)
+    busy = "thread = THREAD(target=lambda: [random.Random(1) for _ in range(1000)])\nthread.start()\nthread.join()"
+    replica = desk(load, f"{busy}\nrandom.Random(2).random()\ntime.time()")
+    module_of(replica).THREAD = threading.Thread
+    run(replica)
+
+    (warning,) = replica.warnings()
+    assert "time.time" in warning
+
+
 # ---- other tools -----------------------------------------------------------------------------------------------------
 
 
