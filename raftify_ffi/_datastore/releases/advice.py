@@ -84,6 +84,8 @@ def _rename_advice(interface: Interface, renames: list[Rename], remaining: list[
     outcome = "A restart is then enough"
     if remaining:
         outcome = f"Deploy the rename first, because the other changes need more than a marker ({_listed(remaining)})"
+    if any(one.has_rival for one in renames):
+        outcome += ". To split a field, keep it for now, add the new ones, backfill them, and then retire it"
     return (
         f"To rename a field, keep its stored name with a marker:\n\n{markers_source(interface, renames)}\n\n{outcome}"
     )

@@ -117,6 +117,14 @@ async def test_an_uncertain_marker_lists_its_candidates_and_is_invalid_until_it_
         load(with_printed_markers(new, message))
 
 
+@pytest.mark.parametrize("default", ["", " = ''"])
+async def test_a_split_field_is_pointed_to_the_backfill(default):
+    old = desk(user(f"name: str{default}"), USERS)
+    _, message = await refusal(old, desk(user(f"first: str{default}", f"last: str{default}"), USERS))
+
+    assert "To split a field, keep it for now, add the new ones, backfill them, and then retire it" in message
+
+
 async def test_a_retired_field_is_no_candidate():
     old = desk(user("nick: str = ''", "pin: str = ''"), USERS)
     _, message = await refusal(old, desk(user("name: str = ''"), USERS, keywords=", retired=['User.pin']"))
