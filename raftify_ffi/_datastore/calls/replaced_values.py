@@ -192,7 +192,8 @@ class ReplacedValues:
     def _is_lacked(self, record: StoredRecord, name: str, partial: PartialRecord) -> bool:
         """Whether the caller certainly lacks the stored field. Otherwise the argument may only have gained an option."""
         attribute = partial.record.fields[name].attribute
-        return (record.cls, name) in self._lacked or _share_declaration(record.cls, partial.record.cls, attribute)
+        sent_class: Any = partial.record.cls
+        return (record.cls, name) in self._lacked or _share_declaration(record.cls, sent_class, attribute)
 
     def _may_come_from_call(self, record: _Record, name: str) -> bool:
         data = record.fields.get(name)
