@@ -5,8 +5,8 @@ An alarm stays set until the entry of its handler cancels it, so no failure can 
 
 import time
 from collections.abc import Callable
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from itertools import islice
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, Protocol
 
 from msgspec import msgpack
@@ -61,11 +61,15 @@ def has_alarm_handler(cls: type[Any]) -> bool:
 
 
 def call_alarm_handler(state: Timed, name: str) -> None:
-    """Raises `TypeError` for a handler whose body would not run, so that its alarm is kept."""
-    handler = state.on_alarm
-    if iscoroutinefunction(handler) or isgeneratorfunction(handler) or isasyncgenfunction(handler):
+    """Raises `TypeError` for a handler whose body has not run, so that its alarm is kept. Behind a decorator, only the
+    result shows that.
+    """
+    handler: Callable[[str], object] = state.on_alarm
+    result = handler(name)
+    if isinstance(result, CoroutineType):
+        result.close()  # or Python warns that it was never awaited
+    if isinstance(result, (CoroutineType, GeneratorType, AsyncGeneratorType)):
         raise TypeError(f"{type(state).__name__}.{ALARM_HANDLER} is async or a generator; make it a plain method")
-    handler(name)
 
 
 def shown_name(name: str) -> str:

@@ -1,5 +1,6 @@
 """`pending_alarms` and `advance_time`."""
 
+import functools
 import math
 
 import pytest
@@ -82,8 +83,14 @@ def test_rounding_errors_skip_no_firing():
     assert ticker.ticks == 3
 
 
-def test_an_async_handler_fails_and_keeps_its_alarm():
+def passed_through(method):
+    return functools.wraps(method)(lambda self, name: method(self, name))
+
+
+@pytest.mark.parametrize("decorator", [lambda method: method, passed_through], ids=["plain", "decorated"])
+def test_an_async_handler_fails_and_keeps_its_alarm(decorator):
     class Sleeper(Datastore, Timed):
+        @decorator
         async def on_alarm(self, name):
             pass
 
