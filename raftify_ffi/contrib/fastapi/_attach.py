@@ -52,13 +52,23 @@ def attach[C: Cluster](
             f"attach() takes a function that creates the node or the client, not a {type(factory).__name__}; write "
             "`lambda: Raft.build(…)` or `lambda: RaftServiceClient.connect(…)`"
         )
+    if main is not None and not callable(main):
+        raise TypeError(
+            f"`main` of attach() takes an async function, not a {type(main).__name__}; pass it without calling it"
+        )
+    if RaftError in app.exception_handlers:
+        raise ValueError(
+            "the application already handles RaftError, and attach() would replace that handler; call attach() only "
+            "once, and before you add your own. Open any other client in the application's lifespan"
+        )
 
+    responses = ErrorResponses(statuses or {})
     attachment = _Attachment(factory, main)
     router = APIRouter(lifespan=attachment.lifespan, include_in_schema=False)
     router.get("/healthz")(attachment.healthz)
     router.get("/readyz")(attachment.readyz)
     app.include_router(router)
-    app.exception_handler(RaftError)(ErrorResponses(statuses or {}).respond)
+    app.exception_handler(RaftError)(responses.respond)
     return attachment.current
 
 

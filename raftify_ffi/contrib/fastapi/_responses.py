@@ -23,7 +23,7 @@ _DETAILS: Final = {
     409: "Another record has the same value in a unique field.",
     422: "The request has an invalid value.",
     500: "Internal Server Error",
-    503: "The service is unavailable. Nothing was changed, so you can retry.",
+    503: "The service is unavailable. Try again later.",
     504: "The request may or may not have taken effect.",
 }
 
@@ -44,6 +44,12 @@ def _status_of(error: RaftError) -> int:
 
 class ErrorResponses:
     def __init__(self, statuses: Mapping[str, int]) -> None:
+        for code, status in statuses.items():
+            if not (isinstance(code, str) and isinstance(status, int) and 200 <= status <= 599):
+                raise ValueError(
+                    f"`statuses` of attach() has {code!r}: {status!r}, but must map the code of a refusal to an HTTP "
+                    'status; write `{"not_found": 404}` for `Refused(…, code="not_found")`'
+                )
         self._statuses = dict(statuses)
 
     async def respond(self, connection: HTTPConnection, error: RaftError) -> JSONResponse:
@@ -66,6 +72,9 @@ def _log(connection: HTTPConnection, status: int, error: RaftError) -> None:
     if status != 500:
         level = logging.INFO if status == 409 else logging.WARNING
         log.log(level, "%s got status %d: %s", request, status, error)
+    elif isinstance(error, Refused) and error.code is None:
+        text = "%s got status 500, because the refusal has no `code=` to list in `statuses` of attach(): %s"
+        log.error(text, request, error)
     elif isinstance(error, Refused) and not (error.code or "").startswith("raftify."):
         text = "%s got status 500, because `statuses` of attach() lacks the refusal's code %r: %s"
         log.error(text, request, error.code, error)

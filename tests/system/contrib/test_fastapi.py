@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from contextlib import closing
 from typing import Annotated
 
 import pytest
@@ -116,6 +117,7 @@ async def test_an_error_gets_its_status_and_a_fixed_text(error, status):
     answer = await get(app, "/fail")
     assert answer[0] == status
     assert SECRET not in answer[1]
+    assert "Nothing was changed" not in answer[1]  # an earlier call of the endpoint may have committed
 
 
 async def test_a_client_is_ready_while_its_cluster_is(tmp_path):
@@ -144,6 +146,34 @@ async def test_a_wrong_use_is_explained():
             pass
     with pytest.raises(RuntimeError, match="lifespan is not running"):
         await get(application(RaftServiceClient.connect), "/act/greet")
+
+
+@pytest.mark.parametrize("statuses", [{404: "not_found"}, {"not_found": "404"}, {"not_found": 4040}, {None: 400}])
+def test_wrong_statuses_are_rejected(statuses):
+    with pytest.raises(ValueError, match="must map the code of a refusal to an HTTP status"):
+        application(RaftServiceClient.connect, statuses=statuses)
+
+
+def test_a_main_that_was_called_is_rejected():
+    with closing(asyncio.sleep(0)) as called, pytest.raises(TypeError, match="without calling it"):
+        application(RaftServiceClient.connect, main=called)
+
+
+def test_a_second_attach_does_not_replace_the_statuses_of_the_first():
+    app = application(RaftServiceClient.connect, statuses={"listed": 404})
+    with pytest.raises(ValueError, match="already handles RaftError"):
+        attach(app, RaftServiceClient.connect)
+
+
+async def test_the_log_says_that_a_refusal_needs_a_code(caplog):
+    app = application(RaftServiceClient.connect)
+
+    @app.get("/fail")
+    async def fail():
+        raise Refused("sold out")
+
+    assert (await get(app, "/fail"))[0] == 500
+    assert "the refusal has no `code=`" in caplog.text
 
 
 FAILING_MAIN = """
