@@ -271,8 +271,8 @@ def notes(base, row, **keywords):
     ("old", "new", "message"),
     [
         (notes(Datastore, str), notes(Datastore, int), r"Notes\.notes\[…\] was str, but is now int"),
-        (notes(Datastore, str, version=2), notes(Datastore, int, version=2), "version=3, before=NotesV2"),
-        (notes(Datastore, str), notes(Datastore, str, version=2), "so remove `version=`.*before=NotesV1"),
+        (notes(Datastore, str, version=2), notes(Datastore, int, version=2), r"version=3, before=\w+_v2\.Notes"),
+        (notes(Datastore, str), notes(Datastore, str, version=2), r"so remove `version=`.*before=\w+_v1\.Notes"),
         (notes(Replicated, str), notes(Datastore, str), "To convert it"),
         (notes(Replicated, str, version=2), notes(Datastore, str, version=2), "To convert it"),
     ],
