@@ -242,8 +242,9 @@ class Caller(ABC):
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
                     # The text of a deterministic class's refusal is its logged outcome, so only the caller can do this.
-                    if (own := as_newest_refusal(refusal, owner_of(method))) is not refusal:
-                        raise own from None
+                    # A variable would keep the error in a reference cycle with this frame.
+                    if as_newest_refusal(refusal, owner_of(method)) is not refusal:
+                        raise as_newest_refusal(refusal, owner_of(method)) from None
                     raise
             left = self._left(timeout, begun)
 
