@@ -64,7 +64,7 @@ async def test_a_repair_through_a_follower_reaches_every_node_and_its_watches(tm
 
             await client.propose(set_user("ann", "a"))
             assert await anext(users) == User("a")
-            assert msgpack.decode(await anext(pages))["rows"] == [[b"ann", msgpack.encode({"email": "a"})]]
+            assert msgpack.decode(await anext(pages))["rows"] == [[b"ann", msgpack.encode(User("a"))]]
             with pytest.raises(UniqueViolation):
                 await client.propose(set_user("bob", "a"))
 

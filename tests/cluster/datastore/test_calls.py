@@ -146,6 +146,7 @@ async def test_clients_query_and_watch_the_nodes_of_another_release(tmp_path):
             await assert_refused(client.call(NEW.Desk.last, 5), "does not know the argument `offset`")
             await assert_refused(anext(counts), "has no such query")
             await cluster[2].start()
+            await cluster[2].raft.read()  # a node that is still connecting cannot take over
 
         await lead(cluster, 2)
         async with RaftServiceClient.connect(cluster.addrs[2]) as client:
