@@ -36,7 +36,7 @@ const RIGHTS: [(&str, &str); 4] = [
     (
         "admin",
         "ReserveId Join ChangeMembers Leave TransferLeader StepDown SetVersion SetQuota Verify Repair Snapshot \
-         ForceVersion AcknowledgeReplacedStates backup log py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
+         ForceVersion AcknowledgeReplacedStates Erase backup log py:ChangeConfig py:LeaveJoint py:CreateSnapshot",
     ),
     ("node", "Message peer-stream snapshot-stream"),
 ];
