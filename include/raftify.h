@@ -129,7 +129,7 @@
 /**
  * The minor version of this header.
  */
-#define RAFTIFY_VERSION_MINOR 9
+#define RAFTIFY_VERSION_MINOR 10
 
 /**
  * The patch version of this header.
@@ -1020,7 +1020,7 @@ extern "C" {
 uint32_t raftify_abi_version(void);
 
 /**
- * Returns the version of the loaded library as a human-readable string, such as "0.9.0".
+ * Returns the version of the loaded library as a human-readable string, such as "0.10.0".
  *
  * Returns: a static, NUL-terminated string; do not free it.
  * Threads: any. Blocks: no. Errors: none. Since: 0.1.0.

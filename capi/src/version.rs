@@ -10,7 +10,7 @@ pub const RAFTIFY_ABI_VERSION: u32 = 1;
 /// functions and constants exist. raftify_version returns the version of the loaded library.
 pub const RAFTIFY_VERSION_MAJOR: u32 = 0;
 /// The minor version of this header.
-pub const RAFTIFY_VERSION_MINOR: u32 = 9;
+pub const RAFTIFY_VERSION_MINOR: u32 = 10;
 /// The patch version of this header.
 pub const RAFTIFY_VERSION_PATCH: u32 = 0;
 
@@ -23,7 +23,7 @@ pub extern "C" fn raftify_abi_version() -> u32 {
     RAFTIFY_ABI_VERSION
 }
 
-/// Returns the version of the loaded library as a human-readable string, such as "0.9.0".
+/// Returns the version of the loaded library as a human-readable string, such as "0.10.0".
 ///
 /// Returns: a static, NUL-terminated string; do not free it.
 /// Threads: any. Blocks: no. Errors: none. Since: 0.1.0.

@@ -174,7 +174,7 @@ fn every_function_that_takes_a_handle_takes_null_for_a_mistake_and_not_for_a_cra
         assert_eq!((raftify_error_committed(null()), raftify_event_error(null())), (-1, null_mut()));
         assert_eq!(CStr::from_ptr(raftify_error_json(null())), c"null");
         assert_eq!((raftify_error_leader_id(null()), CStr::from_ptr(raftify_error_leader_addr(null()))), (0, c""));
-        assert_eq!((CStr::from_ptr(raftify_version()), raftify_abi_version()), (c"0.9.0", RAFTIFY_ABI_VERSION));
+        assert_eq!((CStr::from_ptr(raftify_version()), raftify_abi_version()), (c"0.10.0", RAFTIFY_ABI_VERSION));
         assert_eq!(raftify_is_development_build(), u32::from(cfg!(debug_assertions)));
         assert_eq!(CStr::from_ptr(raftify_status_name(0)), c"ok");
     }
