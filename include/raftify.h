@@ -413,10 +413,10 @@
  * them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
  * QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
  * before its last command was applied and whose answer it may have changed since. Once a record has been listed,
- * the library repeats the query with a new token. Since 0.10.0, it also repeats all watched queries within 30
+ * the library repeats the query with a new token. It also repeats all watched queries within 30
  * seconds of a batch that has listed only some.
  *
- * Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
+ * `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
  * queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that
  * you can let callers take turns. It is 0 for this node's application.
  */
@@ -425,7 +425,7 @@
 /**
  * Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
  * no answer, and may arrive after you have answered. You can ignore this record.
- * Since 0.7.0, `token` can be 0, which no query has. The library then measures how soon you drain the queue.
+ * `token` can be 0, which no query has. The library then measures how soon you drain the queue.
  */
 #define RAFTIFY_EVENT_QUERY_CANCELLED 15
 
@@ -1676,7 +1676,7 @@ uint64_t raftify_node_number(const struct raftify_node *node);
  * "transfer" or "done".
  *
  * After raftify_erase there is "erasure":{"index", "waiting_for", "absent", "obstacles", "saved_states",
- * "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" those of them that this
+ * "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" the subset that this
  * node cannot reach. "obstacles" says by member why it cannot continue, and "saved_states" lists the files that remain in
  * its `backups/`. If "has_store_files" is true, the state machine is durable, and must erase its own files.
  *
@@ -2082,7 +2082,7 @@ raftify_status raftify_prepare_stop(struct raftify_node *node,
 
 /**
  * Delivers a Raft message to the node as if it had arrived over the network. This function exists for
- * applications written for earlier releases. The node validates the message like any other, and drops
+ * applications written for raftify-py. The node validates the message like any other, and drops
  * it if it is invalid. COMPLETION means only that the node has examined the message.
  *
  * message: an encoded eraftpb.Message of len bytes.
@@ -2752,7 +2752,7 @@ raftify_status raftify_client_backup(struct raftify_client *client,
  * COMPLETION: `data` is one chunk (see raftify_inspect_chunk) with about 4 MiB of commands at most. The call
  * does not wait for new entries. If there are none, the chunk is empty and comes after a linearizable read.
  * HISTORY_LOST means that no reachable member still has the first entry, and INVALID_ARGUMENT that it is
- * beyond the end of the log. From release 0.5.0 on, `index` is 1 if the chunk came over a new stream. The
+ * beyond the end of the log. `index` is 1 if the chunk came over a new stream. The
  * nodes may then have returned from older copies of their disks, so read your last entry again and compare it.
  *
  * first_index: the index of the first entry, or 0 to begin after all entries that are committed now.
@@ -3172,7 +3172,7 @@ raftify_status raftify_inspect(const char *dir,
  * "voters", "learners", "members": {id: addr} and "version". A backup adds "size", "sessions" and "head".
  * If the state starts with a MessagePack bin 32 value, "head" is that value in hexadecimal; otherwise it
  * is null. A directory adds "node_id", "commit", "snapshot": {"index", "size"} or null, and
- * "notes": [strings]. Since 0.8.0, an incomplete directory, such as a copy of a running node's, can have
+ * "notes": [strings]. An incomplete directory, such as a copy of a running node's, can have
  * "recoverable". It describes the part that raftify_rebuild would use with the same keys, and adds
  * "known_index", which the log is known to have reached.
  *
@@ -3253,7 +3253,7 @@ raftify_status raftify_extract_replay(const char *path,
  *   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
  *   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
  *   clock; "clock_behind" means that the data was ahead of that clock. "unconfirmed" is the number of
- *   entries that the old directory did not know to be committed. Since 0.8.0, "incomplete" is null, or
+ *   entries that the old directory did not know to be committed. "incomplete" is null, or
  *   {"problem", "known_index"} if the directory is incomplete, as a copy of a running node's can be. Any
  *   writes after "last_index" are then lost, so tell the operator.
  * out_len: optional; receives its length without the NUL.
@@ -3309,7 +3309,7 @@ raftify_status raftify_inspect_chunk(const uint8_t *data,
  * base: the path of a backup; UTF-8.
  * log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
  *   other and the backup.
- * into, peers, node_id, token: as for raftify_rebuild. From release 0.5.0 on, an empty `into` with no peers
+ * into, peers, node_id, token: as for raftify_rebuild. An empty `into` with no peers
  *   only checks the entries, and writes nothing.
  * to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
  * newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.

@@ -523,7 +523,7 @@ pub unsafe extern "C" fn raftify_client_backup(
 /// COMPLETION: `data` is one chunk (see raftify_inspect_chunk) with about 4 MiB of commands at most. The call
 /// does not wait for new entries. If there are none, the chunk is empty and comes after a linearizable read.
 /// HISTORY_LOST means that no reachable member still has the first entry, and INVALID_ARGUMENT that it is
-/// beyond the end of the log. From release 0.5.0 on, `index` is 1 if the chunk came over a new stream. The
+/// beyond the end of the log. `index` is 1 if the chunk came over a new stream. The
 /// nodes may then have returned from older copies of their disks, so read your last entry again and compare it.
 ///
 /// first_index: the index of the first entry, or 0 to begin after all entries that are committed now.

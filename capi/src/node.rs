@@ -305,7 +305,7 @@ pub unsafe extern "C" fn raftify_node_number(node: *const NodeHandle) -> u64 {
 /// "transfer" or "done".
 ///
 /// After raftify_erase there is "erasure":{"index", "waiting_for", "absent", "obstacles", "saved_states",
-/// "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" those of them that this
+/// "has_store_files"}. "waiting_for" lists the members that have not confirmed it, and "absent" the subset that this
 /// node cannot reach. "obstacles" says by member why it cannot continue, and "saved_states" lists the files that remain in
 /// its `backups/`. If "has_store_files" is true, the state machine is durable, and must erase its own files.
 ///

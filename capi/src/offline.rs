@@ -26,7 +26,7 @@ use crate::pointer::{finish, hand_out_json, invalid, slice, text};
 /// "voters", "learners", "members": {id: addr} and "version". A backup adds "size", "sessions" and "head".
 /// If the state starts with a MessagePack bin 32 value, "head" is that value in hexadecimal; otherwise it
 /// is null. A directory adds "node_id", "commit", "snapshot": {"index", "size"} or null, and
-/// "notes": [strings]. Since 0.8.0, an incomplete directory, such as a copy of a running node's, can have
+/// "notes": [strings]. An incomplete directory, such as a copy of a running node's, can have
 /// "recoverable". It describes the part that raftify_rebuild would use with the same keys, and adds
 /// "known_index", which the log is known to have reached.
 ///
@@ -149,7 +149,7 @@ unsafe fn duplicate(descriptor: i32, name: &str) -> Result<File> {
 ///   "token", "incarnation", "snapshot_index", "last_index", "last_term", "resume_index",
 ///   "clock_behind", "unconfirmed"}. New entries come after "resume_index", which is derived from the system
 ///   clock; "clock_behind" means that the data was ahead of that clock. "unconfirmed" is the number of
-///   entries that the old directory did not know to be committed. Since 0.8.0, "incomplete" is null, or
+///   entries that the old directory did not know to be committed. "incomplete" is null, or
 ///   {"problem", "known_index"} if the directory is incomplete, as a copy of a running node's can be. Any
 ///   writes after "last_index" are then lost, so tell the operator.
 /// out_len: optional; receives its length without the NUL.
@@ -236,7 +236,7 @@ pub unsafe extern "C" fn raftify_inspect_chunk(
 /// base: the path of a backup; UTF-8.
 /// log: the path of a file with chunks from raftify_client_read_log, in order; UTF-8. They may overlap each
 ///   other and the backup.
-/// into, peers, node_id, token: as for raftify_rebuild. From release 0.5.0 on, an empty `into` with no peers
+/// into, peers, node_id, token: as for raftify_rebuild. An empty `into` with no peers
 ///   only checks the entries, and writes nothing.
 /// to_index, to_time_us: the last index and the latest time to restore; UINT64_MAX sets no limit.
 /// newest_index, newest_term: the highest that are known to have been used. The new cluster exceeds them.

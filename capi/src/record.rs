@@ -83,16 +83,16 @@ pub const RAFTIFY_EVENT_CLOSED: i32 = 7;
 /// them, add an outcome with index 0 before the outcomes of the commands. Its `data` holds the tokens of those
 /// QUERY records, each as a little-endian uint64, and may be empty. A batch must list every record that was drained
 /// before its last command was applied and whose answer it may have changed since. Once a record has been listed,
-/// the library repeats the query with a new token. Since 0.10.0, it also repeats all watched queries within 30
+/// the library repeats the query with a new token. It also repeats all watched queries within 30
 /// seconds of a batch that has listed only some.
 ///
-/// Since 0.7.0, `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
+/// `index` is how many microseconds after the drain the query may still start, or UINT64_MAX. If other
 /// queries delay it for longer, call raftify_skip_query instead of running it. `term` identifies the caller, so that
 /// you can let callers take turns. It is 0 for this node's application.
 pub const RAFTIFY_EVENT_QUERY: i32 = 8;
 /// Pull form: no caller is waiting for the QUERY with this `token` any more, so you can skip or interrupt it. It needs
 /// no answer, and may arrive after you have answered. You can ignore this record.
-/// Since 0.7.0, `token` can be 0, which no query has. The library then measures how soon you drain the queue.
+/// `token` can be 0, which no query has. The library then measures how soon you drain the queue.
 pub const RAFTIFY_EVENT_QUERY_CANCELLED: i32 = 15;
 /// Pull form, with the setting "prepare": judge `count` commands on the leader before they are logged.
 /// `token` is the request's number. Serve it in order with APPLY, SNAPSHOT and RESTORE, and answer with

@@ -569,7 +569,7 @@ pub unsafe extern "C" fn raftify_prepare_stop(
 }
 
 /// Delivers a Raft message to the node as if it had arrived over the network. This function exists for
-/// applications written for earlier releases. The node validates the message like any other, and drops
+/// applications written for raftify-py. The node validates the message like any other, and drops
 /// it if it is invalid. COMPLETION means only that the node has examined the message.
 ///
 /// message: an encoded eraftpb.Message of len bytes.

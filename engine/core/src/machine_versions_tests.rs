@@ -328,7 +328,7 @@ fn s22_a_node_that_tells_no_versions_is_let_in_only_where_none_came_into_force()
     }
 }
 
-/// Its first greeting has no versions. The answer says that versions are in use.
+/// Its first handshake has no versions. The answer says that versions are in use.
 #[test]
 fn s22_a_program_that_names_no_versions_tells_the_first_one_once_it_has_heard_of_any() {
     let mut core = leader(3, true);

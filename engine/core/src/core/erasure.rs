@@ -30,7 +30,7 @@ impl Core {
         self.erasures.sealed(&self.local, last_index);
     }
 
-    /// Ends the step `Purge`. `saved_states` are the paths of those that remain.
+    /// Ends the step `Purge`. `saved_states` are the paths of the saved states that remain.
     pub fn files_purged(&mut self, saved_states: Vec<String>) {
         if let Some(index) = self.erasures.purged(saved_states) {
             self.local.identity.erased_index = index;
@@ -39,7 +39,7 @@ impl Core {
         }
     }
 
-    /// Ends either step. The erasure is tried again.
+    /// Ends either step. The erasure is retried.
     pub fn erasure_step_failed(&mut self, reason: String) {
         self.erasures.failed(&self.local, reason);
     }

@@ -348,7 +348,7 @@ settings! {
     #[doc(hidden)]
     founding_wait: Duration = Duration::from_secs(10);
     /// Whether a new cluster waits for all its initial voters, however long that takes. For tests, which turn it off to
-    /// get voters that miss the bootstrap, like those that fail just after they have answered.
+    /// get voters that miss the bootstrap, like the ones that fail just after they have answered.
     #[doc(hidden)]
     awaits_all_voters: bool = true;
     /// How often a leader records in the log what members have acknowledged, if that has advanced (S21, older
