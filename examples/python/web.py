@@ -5,6 +5,7 @@ It has no authentication, and `GET /put` modifies data, so bind it to localhost 
 
 import asyncio
 import json
+import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -20,6 +21,20 @@ from raftify_ffi import ApplyError, InvalidConfig, Raft, RaftError, RaftServiceC
 PAGE = Path(__file__).resolve().parent / "page.html"
 #: Seconds between polls of the other nodes while the page is open.
 REFRESH = 0.5
+#: The parts of a node's status that callers get. Others may hold the text of an error.
+PUBLIC_STATUS = (
+    *("node_id", "addr", "role", "term", "leader_id", "voters", "learners"),
+    *("last_index", "commit_index", "applied_index", "snapshot_index"),
+)
+#: The text of an error can quote stored values and name files, so callers get these instead.
+MESSAGES = {
+    400: "The request has an invalid value.",
+    500: "Internal Server Error",
+    503: "The service is unavailable. Try again later.",
+    504: "The request may or may not have taken effect.",
+}
+
+log = logging.getLogger("web")
 
 
 class ClusterView:
@@ -39,7 +54,8 @@ class ClusterView:
                 own = self._raft.status
                 others = [(id_, peer.addr) for id_, peer in own.peers.items() if id_ != own.node_id]
                 answers = await asyncio.gather(*(self._ask(id_, addr) for id_, addr in others))
-                self._nodes = sorted([status_dict(self._raft), *answers], key=lambda node: int(node["node_id"]))
+                nodes = [public_status(own.to_dict()), *answers]
+                self._nodes = sorted(nodes, key=lambda node: int(node["node_id"]))
                 self._taken_at = time.monotonic()
             return self._nodes
 
@@ -48,14 +64,16 @@ class ClusterView:
             client = self._by_addr.get(addr)
             if client is None:
                 client = self._by_addr[addr] = await self._clients.enter_async_context(RaftServiceClient.connect(addr))
-            status: dict[str, Any] = json.loads(await client.debug_node(timeout=1.0))
-            return status
-        except RaftError as error:
-            return {"node_id": node_id, "addr": addr, "role": "unreachable", "error": str(error)}
+            return public_status(json.loads(await client.debug_node(timeout=1.0)))
+        except RaftError:
+            return {"node_id": node_id, "addr": addr, "role": "unreachable", "error": "does not answer"}
 
 
-def status_dict(raft: Raft[HashStore]) -> dict[str, Any]:
-    return raft.status.to_dict()
+def public_status(status: dict[str, Any]) -> dict[str, Any]:
+    public = {name: status.get(name) for name in PUBLIC_STATUS}
+    if status.get("error"):
+        public["error"] = "has a problem; run raftify_cli status"
+    return public
 
 
 @web.middleware
@@ -85,9 +103,10 @@ async def errors_as_json(
             status = 503
         else:
             status = 504 if isinstance(error, RaftTimeout) else 500
+        log.warning("a request got status %d: %r", status, error)
         body = {
             "error": type(error).__name__,
-            "message": str(error),
+            "message": MESSAGES[status],
             "committed": error.committed,
             "retryable": error.retryable,
         }
@@ -133,7 +152,7 @@ class Handlers:
             try:
                 value = await request.text()
             except (UnicodeDecodeError, LookupError) as error:
-                raise web.HTTPBadRequest(text=f"the value is no text: {error}\n") from error
+                raise web.HTTPBadRequest(text="the value is not valid text in its charset\n") from error
         await self.raft.propose(SetCommand(request.match_info["key"], value).encode())
         return web.Response(text="OK")
 
@@ -150,7 +169,7 @@ class Handlers:
         return web.json_response({str(id_): addrs[id_] for id_ in sorted(addrs)})
 
     async def debug(self, _: web.Request) -> web.Response:
-        return web.json_response({**status_dict(self.raft), "keys": len(self.store)})
+        return web.json_response({**public_status(self.raft.status.to_dict()), "keys": len(self.store)})
 
     async def snapshot(self, _: web.Request) -> web.Response:
         info = await self.raft.snapshot()

@@ -137,8 +137,8 @@ def test_the_routes_that_describe_the_cluster_agree(cluster: list[Member]) -> No
 def test_a_request_that_makes_no_sense_is_the_callers_fault_and_says_why(cluster: list[Member]) -> None:
     store, hand_on = f"http://{cluster[0].web}/store/k", f"http://{cluster[0].web}/transfer_leader/"
     wrong: list[tuple[int, str, str, str, bytes, str]] = [
-        (400, "the value is no text", "PUT", store, b"\xff\xfe", "utf-8"),
-        (400, "unknown encoding", "PUT", store, b"x", "nope"),
+        (400, "not valid text", "PUT", store, b"\xff\xfe", "utf-8"),
+        (400, "not valid text", "PUT", store, b"x", "nope"),
         (400, "InvalidConfig", "POST", f"{hand_on}0", b"", "utf-8"),
         (400, "InvalidConfig", "POST", f"{hand_on}{2**64}", b"", "utf-8"),
         (405, "Not Allowed", "DELETE", store, b"", "utf-8"),
@@ -150,6 +150,17 @@ def test_a_request_that_makes_no_sense_is_the_callers_fault_and_says_why(cluster
     assert fetch("GET", store)[0] == 404, "none of them has set the key"
     assert fetch("PUT", store, "schön".encode("latin-1"), "latin-1") == (200, "OK")
     assert fetch("GET", store) == (200, "schön")
+
+
+def test_a_failed_call_returns_a_fixed_message(cluster: list[Member]) -> None:
+    status, body = fetch("POST", f"http://{cluster[0].web}/transfer_leader/0")
+    assert status == 400
+    assert json.loads(body) == {
+        "error": "InvalidConfig",
+        "message": "The request has an invalid value.",
+        "committed": False,
+        "retryable": False,
+    }
 
 
 def test_other_pages_of_the_browser_change_nothing(cluster: list[Member]) -> None:
