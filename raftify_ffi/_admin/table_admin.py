@@ -70,8 +70,8 @@ class TableAdmin:
             if isinstance(error, Refused) and error.code in _LISTING_CODES:
                 raise
             text = (
-                "the node cannot show its tables; it needs raftify_ffi 0.9.0 or later, and a state machine that is a "
-                f"class. Upgrade it, or use `raftify_cli sql` for a database. It answered: {error}"
+                "the node cannot show its tables, because its state machine is not a class; for a database, use "
+                f"`raftify_cli sql`. It answered: {error}"
             )
             raise Refused(text, code=UNSUPPORTED).of_the_library() from error
         self._listing = listing
