@@ -73,7 +73,7 @@ demo: $(DEVELOP) ## start: run three nodes with a web page whose buttons kill th
 	@$(BIN)/raftify_cli demo
 
 test: $(SETUP) ## start: run the quick Python tests, and the main flows on three real nodes
-	@echo "==> Running the quick tests (about 4 minutes on two cores)"
+	@echo "==> Running the quick tests (a few minutes)"
 	$(BIN)/pytest -n $(TEST_WORKERS) $(PYTEST_OPTIONS)
 
 docs: $(VENV)/docs/.packages ## start: build the documentation site in target/site; a broken link fails the build
@@ -149,7 +149,7 @@ $(VENV)/docs/.packages: packaging/site/requirements.txt | $(VENV)/.pip
 # The Rust tests enable the same feature, so they reuse these dependencies. The file is replaced by a rename, because a
 # running node may have the old one loaded.
 raftify_ffi/$(LIBRARY): $(RUST_SOURCES) | $(TOOLS)
-	@echo "==> Compiling the library without optimisation (3 to 4 minutes on two cores, the first time)"
+	@echo "==> Compiling the library without optimisation (a few minutes, the first time)"
 	cargo rustc --locked --package raftify-capi --lib --crate-type cdylib --features raftify-engine/paused-time
 	@cp $(CARGO_TARGET_DIR)/debug/$(CARGO_LIBRARY) $(VENV)/$(LIBRARY)
 	@mv $(VENV)/$(LIBRARY) $@

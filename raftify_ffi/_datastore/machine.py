@@ -98,7 +98,7 @@ class DatastoreMachine(Machine, Prepare):
 
         #: Whether the state may still be behind the schema that decides whether this release may start.
         self.is_starting = False
-        #: Whether the next snapshot or initial state must pass that check by itself.
+        #: Whether the next snapshot or initial state must pass that check on its own.
         self._checks_next_state = True
 
     @property

@@ -121,7 +121,7 @@ def cluster_of(addrs: Sequence[str], credentials: Credentials) -> ClusterUrl:
 
 
 def combined(of_url: Credentials, given: Credentials) -> Credentials:
-    """Returns a URL's credentials together with those of a client's arguments, which must not contradict them."""
+    """Combines the credentials in a URL and in a client's arguments, which must not contradict each other."""
     arguments = given.arguments()
     for name, value in of_url.arguments().items():
         if arguments.get(name, value) == value:

@@ -10,7 +10,7 @@ from .._model.credentials import VARIABLES
 
 
 class _Removal:
-    """Several clusters may run at once, and stop in any order. The last one restores the variables."""
+    """Several clusters may run concurrently, and stop in any order. The last one restores the variables."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -12,7 +12,7 @@ wheel: $(WHEEL) ## package: build the optimised wheel in dist/
 
 # setuptools would package the modules that an earlier build left in build/, even if they have since been moved.
 $(WHEEL): $(RUST_SOURCES) $(PYTHON_SOURCES) | $(TOOLS)
-	@echo "==> Building the optimised wheel (about 9 minutes on two cores, the first time)"
+	@echo "==> Building the optimised wheel (several minutes, the first time)"
 	@rm -rf dist build $(@D)
 	@$(BIN)/uv build --wheel --python $(VENV) --no-build-isolation --config-setting=--global-option=--quiet
 	@$(BIN)/python -m zipfile --extract dist/raftify_ffi-*.whl $(@D)

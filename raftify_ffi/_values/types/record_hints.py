@@ -31,7 +31,7 @@ def is_record(annotation: Any) -> bool:
 
 
 def _is_typed_dict(cls: type[Any]) -> bool:
-    """`typing.is_typeddict` does not recognize those of `typing_extensions`."""
+    """`typing.is_typeddict` does not recognize the `TypedDict` of `typing_extensions`."""
     return issubclass(cls, dict) and hasattr(cls, "__total__")
 
 
