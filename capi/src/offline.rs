@@ -200,8 +200,10 @@ pub unsafe extern "C" fn raftify_rebuild(
 ///
 /// The JSON has {"size" (the offset of the next chunk), "first_index", "last_index", "first_time_us",
 /// "last_time_us", "covered_us", "repair_index", "commit_index", "term", "incarnation", "cluster_id",
-/// "store_kind", "code", "entries"}. Every command that was acknowledged before "covered_us" is at or below
-/// "last_index". If "repair_index" is not 0, restoring that entry or a later one needs a newer backup.
+/// "store_kind", "code", "has_erasure", "entries"}. Every command that was acknowledged before "covered_us"
+/// is at or below "last_index". If "repair_index" is not 0, restoring that entry or a later one needs a newer
+/// backup. If "has_erasure" is true, store the chunk before you read the next one, because the nodes then
+/// delete its entries.
 ///
 /// data: len bytes, borrowed for the call.
 /// with_entries: if 0, "entries" is empty. Otherwise it lists them like raftify_inspect, with "offset", the

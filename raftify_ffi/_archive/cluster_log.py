@@ -17,6 +17,8 @@ from .._model.credentials import Credentials
 
 _STATUS_TIMEOUT_S: Final = 5.0
 
+type Verdict = Literal["same", "different", "unknown"]
+
 
 async def read_log(client: RaftServiceClient, first_index: int, timeout: float | None = None) -> Chunk:
     """Returns the committed entries from `first_index` on, or with 0, from the end of the log.
@@ -54,7 +56,7 @@ class ClusterLog:
         self.is_same_log &= not chunk.is_from_new_stream
         return chunk
 
-    async def compare(self, tail: Sequence[Chunk]) -> Literal["same", "different", "unknown"]:
+    async def compare(self, tail: Sequence[Chunk]) -> Verdict:
         """Reads the last entry of `tail` that has a time, and those after it, and compares them."""
         entries = {entry.index: entry for chunk in tail for entry in chunk.entries()}
         if not entries:
@@ -64,12 +66,24 @@ class ClusterLog:
             try:
                 chunk = await self.read(index)
             except HistoryLost:
-                return "unknown"
+                is_erased = any(entry.kind == "erase" for entry in entries.values())
+                return await self._continues_at(max(entries) + 1) if is_erased else "unknown"
             except InvalidArgument:  # the log is shorter
                 return "different"
             if chunk.last_index < index or any(entries.get(one.index, one) != one for one in chunk.entries()):
                 return "different"
             index = first if chunk.is_from_new_stream and index > first else chunk.last_index + 1
+        self.is_same_log = True
+        return "same"
+
+    async def _continues_at(self, index: int) -> Verdict:
+        """An erasure leaves no entry to compare. A log that begins right after an archived erasure is its result."""
+        try:
+            await self.read(index)
+        except HistoryLost:
+            return "unknown"
+        except InvalidArgument:
+            return "different"
         self.is_same_log = True
         return "same"
 

@@ -83,6 +83,8 @@ class Follower:
             return chunk
         self._check_times(current, chunk.last_index, (chunk.first_time_us, chunk.last_time_us), current.clock_us)
         self._add(current, chunk)
+        if chunk.has_erasure:  # the next read lets the nodes delete these entries
+            await self._uploads.wait_until_empty()
         if not chunk.repair_index:
             return chunk
         raft_log.info("the repair or switch to pages at index %d needs a new base backup", chunk.repair_index)

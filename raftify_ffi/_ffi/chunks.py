@@ -37,6 +37,7 @@ class Chunk:
     first_time_us: int
     last_time_us: int
     covered_us: int
+    has_erasure: bool = False
     #: Whether the client had to connect to a member to read it. This is not stored.
     is_from_new_stream: bool = False
 

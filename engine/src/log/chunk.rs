@@ -65,6 +65,9 @@ pub struct ChunkHeader {
     /// The fingerprint of the member's code (S29, changed code).
     #[prost(string, tag = "12")]
     pub code: String,
+    /// Whether an entry is an erasure. Members delete their log once the client has asked for the next chunk.
+    #[prost(bool, tag = "13")]
+    pub has_erasure: bool,
 }
 
 impl ChunkHeader {
@@ -78,6 +81,7 @@ impl ChunkHeader {
             self.last_time_us = self.last_time_us.max(time_us);
             // The next entry may have the same time.
             self.covered_us = self.last_time_us.saturating_sub(1);
+            self.has_erasure |= kind == EntryKind::Erase;
             if kind == EntryKind::Repair {
                 self.repair_index = entry.index;
                 return entries.get(..count).unwrap_or(entries);
@@ -217,6 +221,7 @@ impl Chunk {
             "last_time_us": header.last_time_us,
             "covered_us": header.covered_us,
             "repair_index": header.repair_index,
+            "has_erasure": header.has_erasure,
             "commit_index": header.commit_index,
             "term": header.term,
             "incarnation": Uid::from_bytes(&header.incarnation).map(|uid| uid.to_string()).unwrap_or_default(),

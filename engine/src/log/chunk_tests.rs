@@ -44,6 +44,15 @@ fn a_repair_ends_its_chunk() {
 }
 
 #[test]
+fn a_chunk_says_whether_it_has_an_erasure() {
+    let entries = [entry(1, EntryKind::Erase, ""), entry(2, EntryKind::Command, "a")];
+    for (entries, has_erasure) in [(&entries[..], true), (&entries[1..], false)] {
+        let read = Chunk::read(&mut chunk(ChunkHeader::default(), entries).as_slice()).unwrap().unwrap();
+        assert_eq!(read.to_json(false).unwrap()["has_erasure"], has_erasure);
+    }
+}
+
+#[test]
 fn every_changed_byte_and_every_truncation_is_detected() {
     let bytes = chunk(ChunkHeader::default(), &sample());
     for at in 0..bytes.len() {

@@ -27,7 +27,7 @@ from raftify_ffi import (
     query,
 )
 from raftify_ffi.cli._exit import ExitCode
-from support.archive.archiver import archived, archiving, commands_in, reasons
+from support.archive.archiver import archived, archiving, commands_in, reasons, write
 from support.archive.archiver import catalog as catalog
 from support.archive.archiver import destination as destination
 from support.harness import LoopCluster, one_node, wait_for_repair
@@ -242,6 +242,42 @@ async def test_an_erasure_waits_for_an_archiver_that_is_down(tmp_path, secret, d
         assert secret.found_in(tmp_path / "logs")
         await leader.erase(skip_archiver=True, timeout=TIMEOUT)
         assert not secret.found_in(tmp_path / "logs")
+
+
+async def test_an_archiver_that_stops_right_after_an_erasure_continues_without_a_gap(tmp_path, destination, catalog):
+    """The nodes have deleted the last entries of the archive, which it usually compares with theirs."""
+    async with LoopCluster(KeyValue, tmp_path / "logs") as cluster:
+        leader = cluster.leader.raft
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await archived(archiver, leader)
+            commands = await write(cluster, "before")
+            await leader.erase(timeout=TIMEOUT)
+            await archived(archiver, leader)
+        commands += await write(cluster, "after")
+
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await archived(archiver, leader)
+        assert (reasons(catalog), commands_in(catalog)) == (["start"], commands)
+
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await leader.erase(timeout=TIMEOUT)
+            await archived(archiver, leader)
+        await write(cluster, "skipped")
+        await leader.erase(skip_archiver=True, timeout=TIMEOUT)
+        async with archiving(cluster.addrs.values(), destination) as archiver:
+            await archived(archiver, leader)
+        assert reasons(catalog) == ["start", "gap"]
+
+
+async def test_an_erasure_waits_until_the_archiver_has_uploaded_the_log(tmp_path, destination, catalog):
+    async with LoopCluster(KeyValue, tmp_path / "logs") as cluster:
+        leader = cluster.leader.raft
+        async with archiving(cluster.addrs.values(), destination, interval=3600) as archiver:
+            await archived(archiver, leader)
+            commands = await write(cluster, "before")
+            await leader.erase(timeout=TIMEOUT)
+
+        assert commands_in(catalog) == commands
 
 
 class Tenant(Replicated):
