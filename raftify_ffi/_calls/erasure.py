@@ -13,7 +13,7 @@ from .._ffi.timeouts import DEFAULT, Timeout, remaining, seconds
 from .._formats import HISTORY_ERASURE_FORMAT
 from .._model.erasure import ErasureResult, ErasureStatus
 from .._model.watch import Plain
-from .._model.wrong_cluster import SQL_CLUSTER
+from .._model.wrong_cluster import is_from_sql_cluster
 from .caller import Caller
 from .integrity import Poll, Start, erase_files
 from .routes import call_prefix
@@ -50,7 +50,7 @@ async def _plan(caller: Caller, time_left: Callable[[], Timeout]) -> ErasurePlan
     try:
         return msgpack.decode(await caller.answer(question, time_left()), type=ErasurePlan)
     except Refused as refusal:
-        if refusal.code == "raftify.no_state" or refusal.text == SQL_CLUSTER:
+        if refusal.code == "raftify.no_state" or is_from_sql_cluster(refusal):
             return ErasurePlan()
         if refusal.code == "raftify.wrong_call":
             text = "cannot erase: the raftify release on a member does not support it; upgrade first"
