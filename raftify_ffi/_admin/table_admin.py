@@ -161,18 +161,21 @@ class TableAdmin:
         *,
         replaces: bool = True,
         restores: bool = False,
+        merges: bool = False,
         sharing: Iterable[bytes] = (),
     ) -> int:
         """Stores the first of these keys and rows in one short command, and returns their number, which is at least 1.
 
         It stops before a row that is rejected, unless that is the first. So a `Refused` always concerns the first row.
         """
-        call = UpsertRows(table, _first_rows(rows), replaces, restores, frozenset(sharing))
+        call = UpsertRows(table, _first_rows(rows), replaces, restores, merges, frozenset(sharing))
         return msgpack.decode(await self._propose(call), type=int)
 
-    async def preview(self, table: str, rows: Sequence[tuple[bytes, bytes]], *, restores: bool = False) -> Preview:
+    async def preview(
+        self, table: str, rows: Sequence[tuple[bytes, bytes]], *, restores: bool = False, merges: bool = False
+    ) -> Preview:
         """The dry run of `upsert`."""
-        call = UpsertRows(table, _first_rows(rows), restores=restores, dry_run=True)
+        call = UpsertRows(table, _first_rows(rows), restores=restores, merges=merges, dry_run=True)
         return msgpack.decode(await self._propose(call), type=Preview)
 
     async def _propose(self, call: Repair) -> bytes:

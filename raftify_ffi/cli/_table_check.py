@@ -6,7 +6,8 @@ The leader checks each batch in a dry run, while the next one is read. Keys and 
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from itertools import starmap, zip_longest
+from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
@@ -19,6 +20,7 @@ from .._util.cancel_scope import cancel_all
 from .._values.json.json_text import json_line, quoted
 from . import _render
 from ._exit import CliError, ExitCode, code_of, one_line
+from ._table_arguments import as_word
 from ._table_input import Input
 from ._table_output import counted
 from ._table_rows import ALARMS, Write
@@ -27,6 +29,8 @@ from ._table_spool import Batch, Conflict, Spool
 
 #: The leader rejects a row with these errors.
 _ROW_ERRORS: Final = (Refused, ProposalTooLarge)
+#: A message spells out no longer argument of a command.
+_MAX_WORD: Final = 200
 
 
 class Mode(NamedTuple):
@@ -55,6 +59,7 @@ class ImportCheck:
         self.first_violation = self.first_duplicate = ""
 
         self._field_values: dict[str, tuple[int, bytes]] = {}
+        self._adds_rows = False
         self._growth = 0.0
         self._room: int | None = None
 
@@ -92,10 +97,13 @@ class ImportCheck:
 
     def _batches(self, writes: Iterable[Write]) -> Iterator[Batch]:
         source, batch, size = self._source, Batch(ALARMS, [], []), 0
-        for name, key, data in writes:
-            if name != batch.name or len(batch.rows) == MAX_UPSERTED_ROWS or size + len(data) > MAX_UPSERT_BYTES:
+        replaces = self._mode.replaces
+        for name, key, data, is_from_columns in writes:
+            merges = replaces and is_from_columns
+            is_full = len(batch.rows) == MAX_UPSERTED_ROWS or size + len(data) > MAX_UPSERT_BYTES
+            if is_full or name != batch.name or merges != batch.merges:
                 yield from [batch] if batch.rows else []
-                batch, size = Batch(name, [], []), 0
+                batch, size = Batch(name, [], [], merges), 0
             batch.numbers.append(source.number)
             batch.rows.append((key, data))
             size += len(key) + len(data)
@@ -129,13 +137,13 @@ class ImportCheck:
                 ExitCode.REJECTED,
             )
 
-        batch = batch.after(self._skipped)
+        batch, restores = batch.after(self._skipped), self.restores(name)
         while batch.rows:
             try:
-                preview = await self._cluster.admin.preview(name, batch.rows, restores=self.restores(name))
+                preview = await self._cluster.admin.preview(name, batch.rows, restores=restores, merges=batch.merges)
             except _ROW_ERRORS as error:
                 raise self._rejection(error, batch.numbers[0]) from error
-            self._keep(Batch(name, batch.numbers[: preview.count], batch.rows[: preview.count]), preview)
+            self._keep(batch.first(preview.count), preview)
             batch = batch.after(batch.numbers[preview.count - 1])
 
     def _keep(self, batch: Batch, preview: Preview) -> None:
@@ -145,6 +153,7 @@ class ImportCheck:
         self._spool.add_claims(batch, preview.claims)
 
         self.rows[batch.name] += preview.count
+        self._adds_rows |= preview.adds_rows
         self._growth, self._room = self._growth + preview.growth, preview.room
         for position, violation in preview.violations.items():
             self._note_violation(batch.numbers[position], violation)
@@ -207,7 +216,24 @@ class ImportCheck:
                 self._check_constraints(number, name, data)
                 self._growth += len(change.after or b"") - len(change.before or b"")
             elif change.before != change.after:
+                self._check_counter(number, name, change)
                 self.kept_fields[name] = change
+
+    def _check_counter(self, number: int, name: str, change: RowChange) -> None:
+        """A counter that is behind the file's would later reach the keys of the added rows."""
+        current, in_file = field_values(self._cluster, name, change)
+        if not (self._adds_rows and _is_ahead(in_file, current)):
+            return
+
+        word = as_word(in_file)
+        raise self._source.error(
+            f"the datastore has rows, so {name} would keep its value {quoted(current)}, although the file has "
+            f"{quoted(in_file)}. If it counts keys, a command would then overwrite an imported row; first run "
+            f"`raftify_cli table set ADDR {name} {word if len(word) <= _MAX_WORD else 'VALUE'}`, or pass --ignore "
+            f"{name} to keep it",
+            number,
+            ExitCode.REJECTED,
+        )
 
     def _check_constraints(self, number: int, name: str, data: bytes) -> None:
         try:
@@ -223,6 +249,22 @@ class ImportCheck:
                 "`raftify_cli quota set ADDR SIZE`, or import fewer rows",
                 ExitCode.REJECTED,
             )
+
+
+def field_values(cluster: ClusterSource, name: str, change: RowChange) -> tuple[Any, Any]:
+    """Returns the stored value of a field and the file's, as JSON."""
+    to_json = cluster.fields[name].value.to_json
+    return to_json(change.before or b""), to_json(change.after or b"")
+
+
+def _is_ahead(value: Any, other: Any) -> bool:
+    """Whether a value has an int where the other has a lower one, or none."""
+    if isinstance(value, dict):
+        others = other if isinstance(other, dict) else {}
+        return any(_is_ahead(item, others.get(name)) for name, item in value.items())
+    if isinstance(value, list):
+        return any(starmap(_is_ahead, zip_longest(value, other if isinstance(other, list) else [])))
+    return type(value) is int and (type(other) is not int or value > other)
 
 
 def alarms_in(batch: Batch) -> dict[str, float]:

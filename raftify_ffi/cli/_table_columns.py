@@ -15,8 +15,10 @@ from .._values.types.stored_types import NONE, Member
 from ._exit import InvalidUsage
 from ._table_cells import ABSENT, CellReaders, without_guard
 
-#: Takes the cells of a row, and returns its encoded key and value. Raises `InvalidValue`.
-type ReadRow = Callable[[Sequence[Any]], tuple[bytes, bytes]]
+#: A key, a value, and whether that value was put together from columns, which may be only some of a row's.
+type EncodedRow = tuple[bytes, bytes, bool]
+#: Takes the cells of a row. Raises `InvalidValue`.
+type ReadRow = Callable[[Sequence[Any]], EncodedRow]
 
 #: The column for a row that is not one kind of record.
 VALUE_COLUMN: Final = "value"
@@ -81,7 +83,7 @@ class Columns:
         is_key = any(self._key_positions(key, [name]) for key in self._key)
         return is_key or self._field_of(meaning) is not None or _simplified(meaning) == VALUE_COLUMN
 
-    def scanned_row(self, item: dict[str, Any]) -> tuple[bytes, bytes] | None:
+    def scanned_row(self, item: dict[str, Any]) -> EncodedRow | None:
         """Returns None unless the object is a row as `table scan` prints it."""
         if not self._has_default_key:
             return None
@@ -89,9 +91,8 @@ class Columns:
             raise InvalidValue("this is a line of an export, which names its own tables; omit --table")
         if item.keys() != {"key", "value"} or not self._table.value.reads(item["value"]):
             return None
-        return at("key", self._table.key.from_json, item["key"]), at(
-            "value", self._table.value.from_json, item["value"]
-        )
+        key = at("key", self._table.key.from_json, item["key"])
+        return key, at("value", self._table.value.from_json, item["value"]), False
 
     def _renamed(self, names: Sequence[str]) -> list[str]:
         fields = {number: field for column, field in self._renames.items() for number in _positions(column, names)}
@@ -131,7 +132,7 @@ class Columns:
             found = self._fields_in(names, [number for number in used if number not in unnamed], key_positions)
             fields = {field: column(number, *self._type_of(field)) for field, number in found.items()}
 
-        def read_row(row: Sequence[Any]) -> tuple[bytes, bytes]:
+        def read_row(row: Sequence[Any]) -> EncodedRow:
             for position in unnamed:
                 if row[position]:
                     raise InvalidValue(f"column {position + 1} has no name; name it in the header, or pass --ignore ''")
@@ -141,7 +142,7 @@ class Columns:
                 raise InvalidValue(f"column {names[others[0]]} is empty; fill it in")
 
             encoded_key = at("key", table.key.from_json, items if is_split_key else items[0])
-            return encoded_key, table.value.from_json(values[VALUE_COLUMN] if whole else values)
+            return encoded_key, table.value.from_json(values[VALUE_COLUMN] if whole else values), not whole
 
         return read_row
 

@@ -7,7 +7,7 @@ from .._errors import Refused
 from .._values.json.json_text import quoted
 from . import _progress, _render, _table_input, _table_sources
 from ._exit import CliError, ExitCode, InvalidUsage, code_of, one_line
-from ._table_check import ImportCheck, Mode, alarms_in
+from ._table_check import ImportCheck, Mode, alarms_in, field_values
 from ._table_columns import Columns
 from ._table_input import Input
 from ._table_output import counted, progress_bar, rows_progress
@@ -124,7 +124,8 @@ class _Upload:
             self._has_committed = True
 
     def _send_rows(self, batch: Batch) -> None:
-        options: dict[str, Any] = {"replaces": self._mode.replaces, "restores": self._check.restores(batch.name)}
+        restores = self._check.restores(batch.name)
+        options: dict[str, Any] = {"replaces": self._mode.replaces, "restores": restores, "merges": batch.merges}
         while batch.rows:
             self._sending = batch.numbers[0]
             upsert = self._cluster.admin.upsert(batch.name, batch.rows, sharing=self._spool.sharing(batch), **options)
@@ -155,7 +156,7 @@ def _report(
 ) -> None:
     kept = {}
     for name, change in check.kept_fields.items():
-        current, in_file = (cluster.fields[name].value.to_json(data or b"") for data in (change.before, change.after))
+        current, in_file = field_values(cluster, name, change)
         kept[name] = {"value": current, "in_file": in_file}
         _render.paragraph(
             f"warning: the datastore has rows, so {name} keeps its value {quoted(current)}, although the file has "

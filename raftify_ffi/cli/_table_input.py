@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, zip_longest
 from typing import Any, Final, TextIO
 
 from .._values.json.json_text import InvalidValue, MalformedJson, parse_json_at
@@ -21,6 +21,8 @@ _PIECE_CHARACTERS: Final = 64 << 10
 _PADDING: Final = " \t\r\n\ufeff\x1a"
 _NOT_PADDING: Final = re.compile(f"[^{_PADDING}]")
 
+#: In a joined file, a byte order mark keeps the quotes in the first cell of a header.
+_AROUND_NAME: Final = f'{_PADDING}"'
 _SEPARATORS: Final = ",;\t|"
 #: The header of a CSV file must be within this many lines.
 _MAX_HEADER_LINE: Final = 100
@@ -211,7 +213,7 @@ class CsvRows:
     """
 
     def __init__(self, source: Input, is_header: Callable[[list[str]], bool], is_known: Callable[[str], bool]) -> None:
-        self._source = source
+        self._source, self._is_header, self._is_known = source, is_header, is_known
         csv.field_size_limit(_MAX_CHARACTERS)
         lines = self._lines()
         start = list(islice(lines, _MAX_HEADER_LINE))
@@ -235,8 +237,9 @@ class CsvRows:
             strict=True,
         )
         self._rows = self._read_rows()
-        self._header = next(self._rows, [])
-        self.names = [(name or "").strip(_PADDING) for name in self._header]
+        self.names = [(name or "").strip(_PADDING) for name in next(self._rows, [])]
+        self._header_line = source.number
+        self._folded_names = frozenset(_folded(self.names))
 
     def _lines(self) -> Iterator[str]:
         line = ""
@@ -267,6 +270,8 @@ class CsvRows:
         width = len(self.names)
         named = max((number for number, name in enumerate(self.names, 1) if name), default=0)
         for cells in self._rows:
+            if not self._folded_names.isdisjoint(_folded(cells)) and self._repeats_header(cells):
+                continue
             if len(cells) != width:
                 if _PSQL_RULE.fullmatch(cells[0] or ""):
                     raise self._source.error("psql has padded this table with spaces; write it with `psql --csv`")
@@ -276,9 +281,24 @@ class CsvRows:
                         f"that contains {self.separator!r}, or remove the line if it is not a row"
                     )
                 cells = (cells + [None] * width)[:width]
-            if not self._repeats_header(cells):
-                yield cells
+            yield cells
 
     def _repeats_header(self, cells: list[Any]) -> bool:
-        """Joined files do. A byte order mark then keeps the quotes in the first cell."""
-        return cells[1:] == self._header[1:] and (cells[0] or "").strip(f'{_PADDING}"') == self.names[0].strip('"')
+        """Joined files do. Raises `CliError` for another header, whose rows would be read into the wrong fields."""
+        names = [(cell or "").strip(_AROUND_NAME) for cell in cells]
+        if all(name == own.strip(_AROUND_NAME) for name, own in zip_longest(names, self.names, fillvalue="")):
+            return True
+        if not self._is_header(names):
+            return False
+
+        known = {name for name in _folded(names) if name in self._folded_names or self._is_known(name)}
+        if len(known) > max(len(_folded(names)) / 2, 1):
+            raise self._source.error(
+                f"this looks like a header, but it differs from the one in line {self._header_line}; import each of "
+                "the joined files by itself. If it is a row, import the file as JSON"
+            )
+        return False
+
+
+def _folded(cells: Sequence[str | None]) -> list[str]:
+    return [cell.strip(_AROUND_NAME).casefold() for cell in cells if cell]

@@ -11,15 +11,15 @@ from .._values.types.stored_types import Member
 from ._exit import InvalidUsage
 from ._table_arguments import as_word
 from ._table_cells import CellReaders
-from ._table_columns import Columns, ReadRow
+from ._table_columns import Columns, EncodedRow, ReadRow
 from ._table_input import CsvRows, Input, JsonValues
 from ._table_sources import ClusterSource
 from ._table_spellings import Numbers
 
 #: Stands for a table whose keys are the names of the alarms, and whose rows are their delays.
 ALARMS: Final = ""
-#: The name of a table, a key and a row. A field that is not a table has an empty key.
-type Write = tuple[str, bytes, bytes]
+#: The name of a table, and an `EncodedRow`. A field that is not a table has an empty key.
+type Write = tuple[str, bytes, bytes, bool]
 
 _LINE_FORMS: Final = '{"table": …, "key": …, "value": …}, {"field": …, "value": …} or {"alarm": …, "seconds": …}'
 _ADVICE_FOR_ROWS: Final = "to import rows of your own, pass --table TABLE and --key COLUMN"
@@ -73,11 +73,8 @@ class ExportLines:
 
         if "alarms" in self._ignored:
             return None
-        return (
-            ALARMS,
-            at("alarm", _NAME.store, line["alarm"]).encode(),
-            at("seconds", _SECONDS.from_json, line["seconds"]),
-        )
+        name = at("alarm", _NAME.store, line["alarm"])
+        return ALARMS, name.encode(), at("seconds", _SECONDS.from_json, line["seconds"]), False
 
     def _stored_value(self, name: str, line: dict[str, Any]) -> Write | None:
         field = self._cluster.fields.get(name)
@@ -91,7 +88,7 @@ class ExportLines:
             raise InvalidValue(f"{name} is {actual} in this cluster; remove the line, or correct the name")
 
         key = at("key", field.key.from_json, line["key"]) if field.is_table else b""
-        return name, key, at("value", self._forms[name].from_json, line["value"])
+        return name, key, at("value", self._forms[name].from_json, line["value"]), False
 
     def _leaves_out(self, entry: str) -> bool:
         """Called for each value that the cluster has no place for."""
@@ -122,7 +119,7 @@ def table_rows(
     def reader(names: tuple[str, ...]) -> ReadRow:
         return columns.reader(names, cells, is_csv=source.is_csv)
 
-    def read_object(item: Any) -> tuple[bytes, bytes]:
+    def read_object(item: Any) -> EncodedRow:
         if not isinstance(item, dict):
             raise InvalidValue("expected an object with a name for each value")
         if (row := columns.scanned_row(item)) is not None:
@@ -135,7 +132,7 @@ def table_rows(
 
     try:
         encoded = map(read_object, JsonValues(source)) if rows is None else map(reader(tuple(rows.names)), rows)
-        yield from ((table, key, data) for key, data in encoded)
+        yield from ((table, *row) for row in encoded)
     except InvalidValue as error:
         raise source.error(_problem(error)) from None
     numbers.finish()

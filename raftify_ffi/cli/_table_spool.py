@@ -38,11 +38,16 @@ class Batch(NamedTuple):
     #: The position of each row in the file.
     numbers: list[int]
     rows: list[tuple[bytes, bytes]]
+    #: Whether a stored row keeps the fields that its new row lacks.
+    merges: bool = False
+
+    def first(self, count: int) -> Batch:
+        return self._replace(numbers=self.numbers[:count], rows=self.rows[:count])
 
     def after(self, number: int) -> Batch:
         """Returns the rows after a position."""
         start = bisect_right(self.numbers, number)
-        return Batch(self.name, self.numbers[start:], self.rows[start:])
+        return self._replace(numbers=self.numbers[start:], rows=self.rows[start:])
 
 
 class RepeatedKey(NamedTuple):

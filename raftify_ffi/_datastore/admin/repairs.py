@@ -56,6 +56,8 @@ class UpsertRows(_Write, tag="upsert"):
     replaces: bool = True
     #: Whether a row may break a constraint.
     restores: bool = False
+    #: Whether a stored row keeps the fields, or the entries of a dict, that its new row lacks.
+    merges: bool = False
     #: The keys of the rows that may have the unique value of another row.
     sharing: frozenset[bytes] = frozenset()
 
@@ -104,7 +106,9 @@ class Preview(msgspec.Struct):
     """What an `UpsertRows` would do with its first `count` rows. Rows are identified by their position in the call."""
 
     count: int = 0
-    #: The rows that would be stored with other bytes, for example with defaults.
+    #: Whether the table lacks any of their keys.
+    adds_rows: bool = False
+    #: The rows that would be stored with other bytes, for example with defaults. Those of a merge are not known yet.
     completed: dict[int, bytes] = {}
     #: Why a restored row breaks a constraint.
     violations: dict[int, str] = {}

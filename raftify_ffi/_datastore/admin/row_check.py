@@ -39,6 +39,9 @@ class RowCheck:
     def merged(self, previous: bytes, fields: dict[str, bytes]) -> Checked:
         return self._with_violation(self._schema.merged(previous, fields), previous)
 
+    def overlaid(self, previous: bytes, data: bytes) -> Checked:
+        return self._with_violation(self._schema.overlaid(previous, data), previous)
+
     def _is_as_from_command(self, data: bytes, previous: bytes | None) -> bool:
         """Whether a command could have stored exactly these bytes."""
         if self._declared is None:

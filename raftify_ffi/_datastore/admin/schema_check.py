@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable
 from datetime import datetime, time
 from functools import cached_property
-from itertools import cycle, zip_longest
+from itertools import batched, chain, cycle, zip_longest
 from typing import Any, Final
 
 import msgspec
@@ -143,13 +143,16 @@ class ValueCheck:
 
     def checked(self, data: bytes) -> bytes:
         """Returns the value as it is to be stored."""
+        self._check_whole(data)
+        return self.convert(data)
+
+    def _check_whole(self, data: bytes) -> None:
         try:
             is_whole = len(_read_raw(data)) == len(data)
         except _DECODING_ERRORS:
             is_whole = False
         if not is_whole:
             raise InvalidValue(f"{self._where} is not one MessagePack value")
-        return self.convert(data)
 
     def convert(self, data: bytes) -> bytes:
         """Like `checked`, for a part of a value that is known to be MessagePack."""
@@ -170,6 +173,25 @@ class ValueCheck:
             if record.category == _CATEGORIES[stored[0]] and (values := record.read(stored)) is not None:
                 return record.merged(values, fields)
         raise InvalidValue(f"this value of {self._where} has no named fields")
+
+    def overlaid(self, stored: bytes, data: bytes) -> bytes:
+        """Like `checked`, but a stored record of the same kind, or a stored dict, supplies what the value lacks."""
+        self._check_whole(data)
+        category = _CATEGORIES[data[0]]
+        if category != _CATEGORIES[stored[0]]:
+            return self.convert(data)
+
+        for record in self._records:
+            try:
+                given = record.read(data) if record.category == category else None
+            except _DECODING_ERRORS:  # `convert` explains it
+                continue
+            if given is not None:
+                values = record.read(stored)
+                return self.convert(data) if values is None else record.overlaid(values, given)
+
+        data = self.convert(data)
+        return _joined_maps(stored, data) if category == "map" else data
 
 
 class _ContainerCheck:
@@ -248,6 +270,13 @@ class _RecordCheck:
         values |= {name: self._field(name).checked(value) for name, value in fields.items()}
         return self._write(values, unset)
 
+    def overlaid(self, values: dict[str, bytes], given: dict[str, bytes]) -> bytes:
+        """Like `merged`, with the fields of another record."""
+        unset = self._take_unset(given)
+        given = {name: self._field(name).convert(value) for name, value in given.items() if value != OMITTED}
+        unset |= self._take_unset(values) - given.keys()
+        return self._write(values | given, unset)
+
     def read(self, data: bytes) -> dict[str, bytes] | None:
         """Returns the encoded fields, or None if the record has another tag."""
         tag_field, tag = self._member.tag or (None, None)
@@ -303,6 +332,12 @@ def _has_default(field: seen.Field) -> bool:
 def _is_required(stored: Field, declared: seen.Field | None) -> bool:
     """The recorded default is for old rows, so it does not count once the class has removed its own."""
     return stored.default is None and not stored.is_optional if declared is None else declared.required
+
+
+def _joined_maps(*maps: bytes) -> bytes:
+    """The last value of a key wins."""
+    entries = {bytes(key): value for data in maps for key, value in batched(map_as_array(data)[1], 2, strict=True)}
+    return b"".join([_map_header(len(entries)), *chain.from_iterable(entries.items())])
 
 
 def _map_header(length: int) -> bytes:

@@ -97,7 +97,7 @@ class TableRepair:
     def _upsert_row(self, repair: UpsertRows, key: bytes, row: bytes) -> None:
         preview, before = self.preview, self._rows.get(key)
         try:
-            checked = self._checked(key, row, before)
+            checked = self._checked(key, row, before, merges=repair.merges)
             after = checked.data if repair.restores else without_violation(checked)
         except InvalidValue as error:
             raise invalid_row(error) from None
@@ -106,7 +106,8 @@ class TableRepair:
         if repair.dry_run:
             preview.claims += claims
             preview.growth += growth
-            if after != row:
+            preview.adds_rows |= before is None
+            if after != row and not repair.merges:
                 preview.completed[preview.count] = after
             if checked.violation is not None:
                 preview.violations[preview.count] = checked.violation
@@ -119,8 +120,11 @@ class TableRepair:
         self._claim(claims, may_share=key in repair.sharing)
         self._add(key, before, after, growth)
 
-    def _checked(self, key: bytes, row: bytes, before: bytes | None) -> Checked:
+    def _checked(self, key: bytes, row: bytes, before: bytes | None, *, merges: bool = False) -> Checked:
         self._key_check.check(key)
+        if merges and before is not None:
+            return self._row_check.overlaid(before, row)
+
         checked = self._row_check.checked(row, before)
         if before is None and self._declared is not None and (problem := self._declared.problem_of_key(key)):
             return Checked(checked.data, problem)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 import re
+import shlex
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from itertools import count
@@ -179,6 +180,50 @@ async def test_an_import_into_a_datastore_with_rows_swaps_unique_values_and_keep
             "later",
         ]
         assert raft.store.last_number == 3
+
+
+SEEDED = """
+class Tracker(Datastore):
+    tickets: Table[int, str]
+    last_number: int
+    last_batch: tuple[str, int] | None
+
+    def __init__(self) -> None:
+        self.last_number, self.last_batch = 1, None
+        self.tickets[1] = "welcome"
+
+    @command
+    def open(self, title: str) -> None:
+        self.last_number += 1
+        self.last_batch = "support", self.last_number
+        self.tickets[self.last_number] = title
+"""
+
+
+async def test_an_import_adds_no_rows_that_are_ahead_of_a_counter(tmp_path):
+    tracker = load(SEEDED).Tracker
+    async with one_node(tmp_path / "old", tracker()) as old:
+        await old.call(tracker.open, "second")
+        await table(tmp_path, "export", old.addr, "--file", "all.jsonl")
+
+    async with one_node(tmp_path / "new", tracker()) as new:
+        for name, current in {"last_batch": "null", "last_number": "1"}.items():
+            message = failure(await table(tmp_path, "import", new.addr, "all.jsonl", "--overwrite"), ExitCode.REJECTED)
+            assert f"{name} would keep its value {current}, although the file has" in message
+            assert await new.read(lambda state: list(state.tickets)) == [1]
+
+            advice = shlex.split(message.partition("`raftify_cli table ")[2].partition("`")[0])
+            done = await table(tmp_path, *(new.addr if word == "ADDR" else word for word in advice))
+            assert done.returncode == 0, done.stderr
+
+        assert (await table(tmp_path, "import", new.addr, "all.jsonl", "--overwrite")).stderr == ""
+        await new.call(tracker.open, "third")
+        assert await new.read(lambda state: list(state.tickets.values())) == ["welcome", "second", "third"]
+
+    async with one_node(tmp_path / "other", tracker()) as other:
+        ignored = ("--ignore", "last_number", "--ignore", "last_batch")
+        done = await table(tmp_path, "import", other.addr, "all.jsonl", "--overwrite", *ignored)
+        assert (done.stdout, other.store.last_number) == ("imported 2 rows into tickets\n", 1)
 
 
 async def test_an_alarm_fires_after_its_row_has_been_imported(tmp_path, strict):

@@ -1,20 +1,23 @@
 """`raftify_cli table` with files from spreadsheets, `psql` and other programs."""
 
+import asyncio
 import csv
 import enum
 import io
 import json
 import shlex
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Annotated
+from typing import Annotated, NamedTuple
 from uuid import UUID
 
 import pytest
 from msgspec import Meta, Struct
+from pydantic import BaseModel
 
 from raftify_ffi import Datastore, Json, Table, Unique, command
+from raftify_ffi._admin.table_admin import TableAdmin
 from raftify_ffi.cli import _table_input
 from raftify_ffi.cli._exit import ExitCode
 from support.harness import one_node
@@ -59,16 +62,34 @@ class Dog(Struct, tag=True):
     trick: str
 
 
+class Place(NamedTuple):
+    x: int = 0
+    y: int = 0
+    z: int = 0
+
+
+class Card(BaseModel):
+    front: str = ""
+    back: str = ""
+    hint: str = ""
+
+
 class Club(Datastore):
     members: Annotated[Table[int, Member], Unique("full_name")]
     samples: Table[int, Sample]
     pets: Table[int, Cat | Dog]
     notes: Table[tuple[str, date], str]
     anything: Table[str, Json]
+    places: Table[int, Place]
+    cards: Table[int, Card]
 
     @command
     def begin(self) -> None:
         pass
+
+    @command
+    def visit(self, number: int) -> None:
+        self.members[number].visits += 1
 
 
 MEMBERS = {
@@ -171,7 +192,7 @@ async def test_each_way_of_writing_a_file_gives_the_same_rows(club, load, monkey
         (json.dumps({"count": 2, "results": OBJECTS}), "If the rows are in results, extract that array"),
         ('[{"id": null}]', "item 1: column id is empty"),
         ("[[1, 2]]", "item 1: expected an object"),
-        ("id,full_name,balance,joined\n3,Cy,0,2027-01-02\n" + CLEAN, "line 3: the header has 4 columns"),
+        ("id,full_name,balance,joined\n3,Cy,0,2027-01-02\n" + CLEAN, "line 3: this looks like a header"),
         (HEADER + "1,A,0,2027-01-02,,1.000,", "line 2: column visits: 1.000 is ambiguous"),
         ("id\tfull_name\n1\t\\N\n", "it may be text, or NULL in PostgreSQL's text format"),
         (" id | full_name \n----+-----------\n  1 | Ann\n", "line 2: psql has padded this table"),
@@ -212,6 +233,72 @@ async def test_the_forms_of_psql_are_read(club, load):
 async def test_other_kinds_of_rows_and_keys_are_read(club, load, name, options, text, expected):
     assert (await load(text, f"--table {name} {options}")).stderr == ""
     assert await rows(club, name) == expected
+
+
+@pytest.mark.parametrize("header", ["who,text,day", '\ufeff"Text",Day,Who', "note,day,who", "who,day,text,tag"])
+async def test_joined_files_with_other_columns_are_rejected(club, load, header):
+    text = f"who,day,text\nann,2027-01-02,who\n{header}\n"
+
+    message = failure(await load(text, "--table notes --key who,day"), ExitCode.USAGE)
+    assert "line 3: this looks like a header, but it differs from the one in line 1" in message
+    assert await rows(club, "notes") == {}
+
+
+async def test_joined_files_cannot_swap_columns_of_text(club, load):
+    text = "id,first,last\na,Ann,Lee\nid,last,first\nb,Ray,Bob\n"
+
+    assert "line 3: this looks like a header" in failure(await load(text, "--table anything --key id"), ExitCode.USAGE)
+    assert await rows(club, "anything") == {}
+
+
+async def test_overwriting_some_columns_keeps_the_others(club, load):
+    await load(CLEAN)
+    text = "id,full_name,balance,joined,plan\n1,Zoë,5,2027-01-02,\n3,Cy,0,2027-01-03,\n"
+    assert (await load(text, "--table members --key id --overwrite")).stderr == ""
+    assert (await load('{"id": 2, "visits": 7}', "--table members --key id --overwrite")).stderr == ""
+
+    assert await rows(club, "members") == {
+        1: replace(MEMBERS[1], full_name="Zoë", balance=Decimal(5)),
+        2: replace(MEMBERS[2], visits=7),
+        3: Member("Cy", Decimal(0), date(2027, 1, 3)),
+    }
+    for text, message in {"2,-1": "a value of Club.members must be", "4,1": "is missing, and has no default"}.items():
+        done = await load(f"id,visits\n{text}", "--table members --key id --overwrite")
+        assert message in failure(done, ExitCode.USAGE)
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "second", "expected"),
+    [
+        ("anything", "key,a,b\nx,1,2", "key,b,c\nx,3,4", {"a": 1, "b": 3, "c": 4}),
+        ("anything", "key,a,b\nx,1,2", '{"key": "x", "value": {"c": 3}}', {"c": 3}),
+        ("anything", "key,a,b\nx,1,2", 'key,value\nx,"{""c"": 3}"', {"c": 3}),
+        ("anything", "key,value\nx,1", "key,c\nx,3", {"c": 3}),
+        ("pets", "key,type,lives\n1,Cat,9", "key,type,trick\n1,Dog,sit", Dog("sit")),
+        ("places", "key,x,y,z\n1,1,2,3", "key,y\n1,5", Place(1, 5, 3)),
+        ("cards", "key,front\n1,a", "key,back\n1,b", Card(front="a", back="b")),
+    ],
+)
+async def test_overwriting_merges_columns_and_replaces_whole_values(club, load, name, first, second, expected):
+    for text in (first, second):
+        assert (await load(text, f"--table {name} --overwrite")).stderr == ""
+
+    (row,) = (await rows(club, name)).values()
+    assert row == expected
+    assert name != "cards" or row.model_fields_set == {"front", "back"}
+
+
+async def test_overwriting_keeps_what_changes_between_the_check_and_the_write(club, load, monkeypatch):
+    upsert, loop = TableAdmin.upsert, asyncio.get_running_loop()
+
+    async def upsert_after_a_visit(*arguments, **options):
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(club.call(Club.visit, 1), loop))
+        return await upsert(*arguments, **options)
+
+    await load(CLEAN)
+    monkeypatch.setattr(TableAdmin, "upsert", upsert_after_a_visit)
+    assert (await load("id,balance\n1,5", "--table members --key id --overwrite")).stderr == ""
+    assert (await rows(club, "members"))[1] == replace(MEMBERS[1], balance=Decimal(5), visits=1201)
 
 
 async def test_the_advice_for_an_unknown_column_works(club, load):
