@@ -47,8 +47,14 @@ def activate(node: ProcessNode) -> None:
 def test_both_releases_lead_follow_and_open_the_directories_of_the_other(
     tmp_path: Path, is_upgraded: bool, first_version: int
 ) -> None:
-    """Nodes 1 and 2 run one release, and node 3 the other. Then they swap."""
-    with ProcessCluster(tmp_path, program(is_upgraded, first_version)) as cluster:
+    """Nodes 1 and 2 run one release, and node 3 the other. Then they swap.
+
+    Until the last step, one node always runs the previous release. Otherwise the library format would rise, and exclude it.
+    """
+    with ProcessCluster(tmp_path, program(is_upgraded, first_version), start=False) as cluster:
+        cluster[1].start(settle=False)
+        cluster[2].start(settle=False)
+        cluster[3].start(program(is_upgraded=False, version=first_version))
         write(cluster)
         for node_id in (3, 2, 1) if first_version == 1 else (3,):
             cluster[node_id].restart(program(is_upgraded != (node_id == 3)), graceful=True)
@@ -63,8 +69,8 @@ def test_both_releases_lead_follow_and_open_the_directories_of_the_other(
             cluster[lagging_id].start()
             write(cluster)
 
-        for node in cluster.nodes:
-            node.restart(program(is_upgraded == (node.id == 3)), graceful=True)
+        for node_id in (1, 2, 3) if is_upgraded else (3, 1, 2):
+            cluster[node_id].restart(program(is_upgraded == (node_id == 3)), graceful=True)
             write(cluster)
         for node_id in (1, 2) if is_upgraded else (3,):
             cluster[node_id].restart(program(is_upgraded=True), graceful=True)
