@@ -211,7 +211,7 @@ _MAX_DETAILS_CHARS: Final = 3000
 OTHER_RELEASE: Final = "raftify.other_release"
 #: The code of a call that needs a library format which is not active yet.
 OLDER_RELEASE: Final = "raftify.older_release"
-#: The code of a datastore's call that meets a stored value which that release can neither read nor keep.
+#: The code of a datastore's call that meets a stored value which that release cannot read, keep or return.
 UNKNOWN_VALUE: Final = "raftify.unknown_value"
 _RETRYABLE_CODES: Final = ("raftify.no_state", OTHER_RELEASE, UNKNOWN_VALUE)
 

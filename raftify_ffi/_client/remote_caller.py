@@ -75,9 +75,10 @@ class RemoteCaller(Caller):
         return question.read(answer.data)
 
     def watch[T](self, question: Question[T]) -> Watch[T]:
-        return Watch(self._ask_any_member, question, self.default_timeout)
+        return Watch(self.ask_any_member, question, self.default_timeout)
 
-    async def _ask_any_member(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+    async def ask_any_member(self, query: bytes, known: Answer | None, timeout: Timeout) -> Answer:
+        """Like `ask_in_format`, but tries the other members if the release on the client's node cannot answer."""
         begun = time.monotonic()
         try:
             return await self.ask_in_format(query, known, timeout)

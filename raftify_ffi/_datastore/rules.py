@@ -148,7 +148,9 @@ class DatastoreRules(ClassRules):
 
     def answer_other_caller(self, signature: Signature, state: Any, arguments: Any, ended: Ended) -> bytes:
         call = OtherCall(signature, arguments)
-        return call.finish_query(call.run(state, ended))
+        result = call.run(state, ended)
+        call.check_result()
+        return result
 
     def check_early_call(self, error: InvalidArgument, method: Method[Any, Any, Any], active: Interface) -> None:
         """The types from before a migration may reject valid arguments, until the activation."""

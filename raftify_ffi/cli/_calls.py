@@ -8,6 +8,7 @@ values by the types of the class.
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 import click
@@ -142,13 +143,17 @@ def call_method(addr: str, typed: Typed, timeout: float, *, only_query: bool = F
 
     async def work(client: RaftServiceClient) -> tuple[MethodDescription, bytes]:
         method, data = await _written(client, typed, timeout, only_query=only_query)
-        ask = client.query if method.kind == "query" else client.propose
+        ask = partial(_ask_any_member, client) if method.kind == "query" else client.propose
         return method, await _cluster.after_bootstrap(timeout, lambda left: ask(data, timeout=left))
 
     # Within a session a command is applied once.
     method, answer = _cluster.change(addr, timeout, work, session=True)
     with _render.result_of_applied_command() if method.kind == "command" else nullcontext():
         _render.print_json(_read(method, answer))
+
+
+async def _ask_any_member(client: RaftServiceClient, query: bytes, *, timeout: float) -> bytes:
+    return (await client._caller.ask_any_member(query, None, timeout)).data
 
 
 async def _watch_query(client: RaftServiceClient, typed: Typed, timeout: float) -> None:

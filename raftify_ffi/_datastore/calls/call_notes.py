@@ -17,7 +17,7 @@ from .call_shapes import Record, Shape
 class CallerNote(msgspec.Struct, omit_defaults=True):
     """Each attribute is keyed by place."""
 
-    #: The encodings of each constant default in the arguments.
+    #: The encodings of each constant default.
     defaults: dict[str, list[msgspec.Raw]] = {}
     #: The names of the fields of each record that is encoded as an array.
     positions: dict[str, list[str]] = {}
@@ -67,10 +67,12 @@ def _names_in(record: Record) -> list[str]:
 
 def note_of(arguments: Shape, result: Shape, retired: Collection[str]) -> CallerNote:
     note = CallerNote()
-    for record in arguments.all_records:
+    for record in (*arguments.all_records, *result.all_records):
         for one in record.fields.values():
             if one.has_constant_default:
                 note.defaults[one.shape.place] = list(map(msgspec.Raw, one.spellings_of_default))
+
+    for record in arguments.all_records:
         if record.cls is not None:
             prefix = record.entry_for("")
             given_up = sorted(entry.removeprefix(prefix) for entry in retired if entry.startswith(prefix))

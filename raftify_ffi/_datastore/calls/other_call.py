@@ -3,7 +3,8 @@
 - The caller lacks a field of a record. If the command replaces a stored value by that field's default, it runs again with
   the stored value in the record, as if the caller had read it and sent it back.
 - The node lacks a field that the call leaves at its default. The command is refused if it meets another stored value.
-- The node lacks a field of the result. It adds the stored value, or refuses the call if it cannot tell which that is.
+- The node lacks a field of the result. The call is refused if it meets a stored value that the caller would take for the
+  default. The node never sends that value, because the caller's release of the method may hide it.
 """
 
 import dataclasses
@@ -13,18 +14,16 @@ from typing import Any, cast
 from msgspec import Raw
 
 from ..._classes.definition.signature import Signature
-from ..._classes.definition.zoned_calls import unmarked
 from ..._context.moment import RUNNING
 from ..._errors import OTHER_RELEASE, UNKNOWN_VALUE, Refused
 from ..._model.isolation import Ended
-from ..._tables.typed import Table
 from ..rows.row_type import RowType
 from ..rows.used_records import UsedRecords
 from .across_releases import NotedArguments
 from .call_conversion import DroppedField, PartialRecord
 from .call_notes import CallerNote
+from .call_shapes import Record
 from .replaced_values import Loss, ReplacedValues, UnplacedValue, UsedRow
-from .result_completion import HiddenValue, ResultCompletion
 
 #: Returns the rows that a command has used, in the tables and fields of the wanted types.
 type UsedRows = Callable[[Callable[[RowType], bool]], Iterable[UsedRow]]
@@ -36,10 +35,9 @@ class OtherCall:
     def __init__(self, signature: Signature, data: bytes | memoryview | Raw) -> None:
         self.where = signature.where
         self._data = data
-        self._function = signature.function
         self._codec = cast("NotedArguments", signature._arguments)
         self.keyword_only = self._codec.keyword_only
-        self._signature = dataclasses.replace(signature, function=self._call, _arguments=cast("Any", self))
+        self._signature = dataclasses.replace(signature, _arguments=cast("Any", self))
         #: The stored values for the next run. They are final once a run has tested them.
         self._kept: dict[tuple[int, str], Loss] = {}
         self._is_final = False
@@ -49,13 +47,22 @@ class OtherCall:
         self._partial_records: list[PartialRecord] = []
         self._dropped: dict[str, DroppedField] = {}
         self._used: UsedRecords | None = None
-        self._result: Any = None
 
     def run(self, state: Any, ended: Ended) -> bytes:
-        """Its result must go through `finish_query` or `finish_command`."""
-        return self._signature.run(state, self._data, ended)
+        """Its result may be sent only after `check_result` or `finish_command`."""
+        try:
+            return self._signature.run(state, self._data, ended)
+        finally:
+            RUNNING.used_records = None
 
     def read(self, data: bytes | memoryview | Raw, state: object, may_have_zones: bool = False) -> tuple[Any, ...]:
+        """Also starts to observe the rows that the method decodes, or the encoder of its result."""
+        arguments = self._decode_arguments(data, state)
+        if self._dropped or any(map(self._note.further_fields, self._codec.result.shape.all_records)):
+            self._used = RUNNING.used_records = UsedRecords()
+        return arguments
+
+    def _decode_arguments(self, data: bytes | memoryview | Raw, state: object) -> tuple[Any, ...]:
         codec = self._codec
         self._note, given = codec.split(data)
         if (arguments := codec.read_unconverted(given, self._note, state)) is not None:
@@ -72,44 +79,46 @@ class OtherCall:
                 one.value = found.value
         return arguments
 
-    def _call(self, /, *arguments: Any, **named: Any) -> Any:
-        fields, records = self._note.fields, self._codec.result.shape.all_records
-        may_expect_more = any(one.place not in fields or self._note.further_fields(one) for one in records)
-        if may_expect_more or self._dropped:
-            self._used = RUNNING.used_records = UsedRecords(includes_retired=bool(fields))
-        try:
-            self._result = self._function(*arguments, **named)
-            if self._used is not None and isinstance(self._result, Table):
-                self._result = dict(self._result.items())  # the encoder would decode the rows unobserved
-        finally:
-            RUNNING.used_records = None
-        return self._result
-
     # ---- after a run -------------------------------------------------------------------------------------------------
 
-    def finish_query(self, result: bytes) -> bytes:
-        if self._used is None or not self._used.types:
-            return result
+    def check_result(self) -> None:
+        """Raises `Refused` if the caller could see a default in place of a stored value."""
+        if self._used is None:
+            return
 
-        declared = self._codec.result
-        keeps_zones = unmarked(self._data) is not None
-        completion = ResultCompletion(declared.stored_classes, self._note, self._used, keeps_zones=keeps_zones)
-        try:
-            return bytes(completion.convert(Raw(result), declared.shape, self._result))
-        except HiddenValue as hidden:
-            raise self._unknown_value(hidden.field, f"cannot tell the value of `{hidden.place}`") from None
+        for record in self._codec.result.shape.all_records:
+            for name in self._note.further_fields(record):
+                if field := self._source_of(record, name, self._used):
+                    raise self._unknown_value(field, f"cannot return `{record.place_of(name)}`")
 
-    def finish_command(self, result: bytes, used_rows: UsedRows) -> bytes | None:
-        """Returns None if the command must be undone, and run again. Raises `Refused` if it must only be undone."""
+    def _source_of(self, record: Record, name: str, used: UsedRecords) -> str | None:
+        """Returns a stored field from which the caller's release could give this one another value than its default."""
+        is_stored = record.cls in self._codec.result.stored_classes
+        for cls, names in used.needed.items():
+            if name in names:
+                return f"{cls.__name__}.{name}"
+            if not is_stored:  # its fields may be computed from any stored one
+                return f"{cls.__name__}.{min(names)}"
+
+        # The caller's default may differ from the recorded one.
+        place = record.place_of(name)
+        for cls, stored in used.values_of(name):
+            if cls is record.cls and place in self._note.defaults and not self._note.is_default(place, stored):
+                return f"{cls.__name__}.{name}"
+        return None
+
+    def finish_command(self, used_rows: UsedRows) -> bool:
+        """Returns False if the command must be undone, and run again. Raises `Refused` if it must only be undone."""
         if self._partial_records and not self._is_final and self._needs_another_run(used_rows):
-            return None
+            return False
 
         if self._used is not None:
             for row in used_rows(lambda declared: declared.has_unknown_fields):
                 if row.after is not None and row.after != row.before:
-                    self._used.add(row.type, row.after, row.value)
+                    self._used.add(row.type, row.after)
             self._check_dropped_fields(self._used)
-        return self.finish_query(result)
+        self.check_result()
+        return True
 
     def _needs_another_run(self, used_rows: UsedRows) -> bool:
         replaced = ReplacedValues(self._partial_records, self._lacked_fields())
@@ -148,7 +157,7 @@ class OtherCall:
             for cls, stored in used.values_of(name):
                 if record.is_model and record.cls is not cls:
                     continue  # the field is unset, as in a PATCH
-                if stored is not None and not self._note.is_default(place, stored):
+                if not self._note.is_default(place, stored):
                     raise self._unknown_value(f"{cls.__name__}.{name}", f"cannot store the call's value of `{place}`")
 
     def _unknown_value(self, field: str, problem: str) -> Refused:

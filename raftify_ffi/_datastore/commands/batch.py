@@ -168,8 +168,7 @@ class BatchRun:
         while True:
             self.undo()
             entry, growth = self.run_method(call.where, call.run, None)
-            if (result := call.finish_command(entry.result, partial(self._used_rows, entry))) is not None:
-                entry.result = result
+            if call.finish_command(partial(self._used_rows, entry)):
                 return entry, growth
 
     def _used_rows(self, entry: Entry, is_wanted: Callable[[RowType], bool]) -> Iterator[UsedRow]:

@@ -5,8 +5,10 @@ import functools
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, cast
 
+from ..._classes.definition.replicated import layout_of
 from ..._tables.byte_table import ByteTable
 from ..._tables.typed import Table
+from ..kit.jobs import Job
 from ..rows.row_type import RowType
 from ..rows.unknown_fields import Origin, UnknownFields
 from ..state.encoded_value import EncodedValue
@@ -112,6 +114,11 @@ class OlderDraft(Draft):
         super().begin(where)
         self._unknown = UnknownFields(where, self._classes)
         self._field_origins.clear()
+
+    def put_job(self, job: Job) -> None:
+        kind = layout_of(type(self.state)).outboxes[job.outbox]
+        self._unknown.check_job(job.outbox, (cls for _, cls in kind.classes))
+        super().put_job(job)
 
     # ---- tables ------------------------------------------------------------------------------------------------------
 

@@ -364,10 +364,6 @@ class StoredRecord:
 
     # ---- the fields that this release does not declare ---------------------------------------------------------------
 
-    def with_defaults(self) -> FoundRecord:
-        """Returns a record that has none of them."""
-        return FoundRecord(self, None, Entries({}, set()), {}, None)
-
     def fields_with_values(self, unknown: Entries) -> list[Field]:
         """Returns the unknown fields that do not have their recorded default."""
         return [self.unknown[name] for name, data in unknown.values.items() if not self._is_default(name, data)]

@@ -335,7 +335,7 @@ class _AdaptedRowType(RowType):
         needs_conversion = may_have_unknown_value or (self._has_other_fields and not self.has_own_fields(data))
         value = self.own.decode(self.stored_type.to_own(data) if needs_conversion else data)
         if self.has_unknown_fields and RUNNING.used_records is not None:
-            RUNNING.used_records.add(self.stored_type, data, value)
+            RUNNING.used_records.add(self.stored_type, data)
         return value
 
     def encode(self, value: Any) -> bytes:

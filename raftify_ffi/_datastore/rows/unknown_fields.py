@@ -12,14 +12,17 @@ default, or the field is retired. The objects of the application have no place f
 """
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ..._errors import Refused
 from ..._values.codec.validation import contents
 from .row_conversion import Entries, FoundRecord, StoredRecord
 from .row_type import RowType
 from .unknown_value import endangered_field
+
+_CHANGE_IN_PLACE: Final = "change records in place, or use one command for each row"
 
 
 @dataclass(eq=False, slots=True)
@@ -153,6 +156,12 @@ class UnknownFields:
                 if known and known.record and known.record.needed and id(one) not in placed:
                     raise self._moved(known.record, name)
 
+    def check_job(self, outbox: str, classes: Iterable[type]) -> None:
+        """A job has only the declared fields of its `classes`, so the worker of a newer release would see defaults."""
+        for cls in classes:
+            if cls in self._needed:
+                raise self._copied(self._needed[cls][0], f"a job of {outbox}", "put a job with its key instead")
+
     def before_write(self, origin: Origin, declared: RowType, data: bytes, value: Any) -> bytes:
         """Returns the bytes to store for a value that this release has encoded as `data`."""
         if origin.unidentified_field:
@@ -234,13 +243,13 @@ class UnknownFields:
         problem = f"moves or copies a {record.type.cls.__name__} from {record.origin.name} to {target}"
         return self._error(record.needed, problem, "leave that record where it is")
 
-    def _copied(self, record: _Record, target: Any) -> Refused:
+    def _copied(self, record: _Record, target: Any, alternative: str = _CHANGE_IN_PLACE) -> Refused:
         assert record.needed is not None
         kind = record.type.cls.__name__
         problem = (
             f"stores a new {kind} in {target}, which may be a copy of one that it has read in {record.origin.name}"
         )
-        return self._error(record.needed, problem, "change records in place, or use one command for each row")
+        return self._error(record.needed, problem, alternative)
 
     def _error(self, needed: str, problem: str, alternative: str) -> Refused:
         return endangered_field(needed, f"{self._command} was undone, because it {problem}", alternative)

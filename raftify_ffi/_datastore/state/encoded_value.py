@@ -20,7 +20,7 @@ class EncodedValue:
         if value is _MISSING:
             value = self._value = self._declared.decode(self._data)
         elif self._declared.has_unknown_fields and RUNNING.used_records is not None:
-            RUNNING.used_records.add(self._declared.stored_type, self._data, value)
+            RUNNING.used_records.add(self._declared.stored_type, self._data)
         if self._declared.has_unknown_fields and RUNNING.changes is not None:
             RUNNING.changes.after_field_read(self._declared, self._data, value)
         return value

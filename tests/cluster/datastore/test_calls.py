@@ -238,7 +238,8 @@ async def test_every_kind_of_caller_keeps_and_sees_a_field_that_one_release_lack
     old, new = load(USERS.format("")), load(USERS.format("is_banned: bool = False"))
     async with Cluster(lambda node_id: new.Desk() if node_id == 2 else old.Desk(), tmp_path) as cluster:
         await lead(cluster, 2)
-        await cluster[2].raft.call(new.Desk.save, "ann", new.User("a"))
+        for name in ("ann", "bob"):
+            await cluster[2].raft.call(new.Desk.save, name, new.User("a"))
 
         async with RaftServiceClient.connect(cluster.addrs[1]) as client:
             watches = [client.watch(query, "ann") for query in (new.Desk.get, new.Desk.masked)]
@@ -246,14 +247,31 @@ async def test_every_kind_of_caller_keeps_and_sees_a_field_that_one_release_lack
             await cluster[2].raft.call(new.Desk.save, "ann", new.User("a", True))
             assert [await anext(watch) for watch in watches] == [new.User("a", True), new.User("?", True)]
 
+        async with RaftServiceClient.connect(cluster.addrs[1]) as client:
+            batch = await asyncio.gather(*(client.call(new.Desk.get, name) for name in ("ann", "bob") * 10))
+            assert batch == [new.User("a", True), new.User("a")] * 10
+
         def use_blocking_client():
             with connect_blocking(cluster.addrs[1]) as client:
-                found = client.call(new.Desk.masked, "ann")
+                found = client.call(new.Desk.masked, "ann"), next(client.watch(new.Desk.masked, "ann"))
                 client.call(old.Desk.save, "ann", old.User("b"))
                 return found
 
-        assert await asyncio.to_thread(use_blocking_client) == new.User("?", True)
+        assert await asyncio.to_thread(use_blocking_client) == (new.User("?", True),) * 2
         await cluster[1].raft.call(old.Desk.save, "ann", old.User("c"))
 
         await lead(cluster, 1)
-        assert await cluster[2].raft.call(new.Desk.touch, "ann") == new.User("c", True)
+        with pytest.raises(Refused, match=r"does not declare User\.is_banned") as caught:
+            await cluster[2].raft.call(new.Desk.touch, "ann")
+        assert (caught.value.code, caught.value.committed) == ("raftify.unknown_value", False)
+        assert await cluster[2].raft.call(new.Desk.get, "ann") == new.User("c", True)
+
+
+async def test_the_cli_asks_another_member_if_its_node_cannot_read_a_row(tmp_path):
+    old, new = (load(USERS.format(f"role: Literal[{roles}] = 'guest'")) for roles in ("'guest'", "'guest', 'admin'"))
+    async with Cluster(lambda node_id: new.Desk() if node_id == 2 else old.Desk(), tmp_path) as cluster:
+        await lead(cluster, 2)
+        await cluster[2].raft.call(new.Desk.save, "ann", new.User("a", "admin"))
+
+        found = await asyncio.to_thread(raftify_cli, tmp_path, "query", cluster.addrs[1], "get", "ann")
+        assert answer(found) == {"email": "a", "role": "admin"}

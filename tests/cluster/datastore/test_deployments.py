@@ -16,7 +16,19 @@ from support.replicated.datastore_edits import ADDITIONS, RECIPES, RECORD_HEADS,
 from support.replicated.datastore_writers import Writer, view
 from support.running.cli_runner import answer, raftify_cli
 
-EDITS = [*ADDITIONS, *RECIPES, "field", "none", "retire", "retire", "rename", "rename", "before", "body"]
+EDITS = [
+    *ADDITIONS,
+    *RECIPES,
+    "field",
+    "hidden field",
+    "none",
+    "retire",
+    "retire",
+    "rename",
+    "rename",
+    "before",
+    "body",
+]
 #: How many releases a rollback may go back.
 MAX_ROLLBACK = 3
 
@@ -253,7 +265,7 @@ async def deploy(directory, origin, seed, edits, faults_per_edit):
 
 
 async def test_no_acknowledged_value_changes_while_fields_and_values_are_added_and_renamed(tmp_path):
-    await deploy(tmp_path, Origin.FOUNDED, 0, ["field", "rename", "status"], faults_per_edit=1)
+    await deploy(tmp_path, Origin.FOUNDED, 0, ["field", "hidden field", "rename", "status"], faults_per_edit=1)
 
 
 @pytest.mark.deep

@@ -80,6 +80,8 @@ class Release:
     number: int = 0
     added: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
+    #: The added fields that its methods clear in the `Item` that they return.
+    hidden: tuple[str, ...] = ()
     #: The release from which `Item.size` may be None.
     optional_since: int | None = None
     keeps_old_class: bool = True
@@ -92,6 +94,9 @@ class Release:
         new = replace(self, number=self.number + 1)
         if edit in ADDITIONS:
             return replace(new, added=(*self.added, f"{edit}{new.number}"))
+        if edit == "hidden field":
+            name = f"field{new.number}"
+            return replace(new, added=(*self.added, name), hidden=(*self.hidden, name))
         if edit == "rename":
             names = [*_FIRST_NAMES, *self.names(*RETIRABLE, "argument")]
             renamed = {name: f"{name}_in_{new.number}" for name in rng.sample(names, len(names) // 2 + 1)}
@@ -118,7 +123,7 @@ class Release:
 
     @cached_property
     def module(self) -> Any:
-        return load(self._source())
+        return load("import copy", self._source())
 
     def _source(self) -> str:
         if self.origin is Origin.CONVERTED and self.number == 0:
@@ -194,7 +199,7 @@ class Release:
 def {name}({", ".join(["self", "key: str", "step: int", *parameters])}) -> tuple[int, {item} | None]:
     self._take_step(key[0], step)
     {body}
-    return {self.number}, {items}.get(key)
+    return {self.number}, self._shown(key)
 """
 
         kept = map(self.attribute, ("status", "parts", "size", *self.names("field")))
@@ -222,6 +227,7 @@ def {name}({", ".join(["self", "key: str", "step: int", *parameters])}) -> tuple
 
         shown = [f"'{name}': dict(self.{self.attribute(name)})" for name in self.names("table")]
         shown += [f"'{name}': self.{self.attribute(name)}" for name in self.names("setting")]
+        cleared = self.keywords({name: number_of(name) for name in self.names("field") if name in self.hidden})
         methods.append(f"""
 def __init__(self) -> None:
     {items} = Table()
@@ -239,9 +245,13 @@ def fence(self, writer: str, step: int) -> int:
     self.steps[writer] = max(last, step)
     return last
 
+def _shown(self, key: str) -> {item} | None:
+    row = {items}.get(key)
+    return copy.replace(row, **{cleared}) if row and {cleared} else row
+
 @query
 def get(self, key: str) -> tuple[int, {item} | None]:
-    return {self.number}, {items}.get(key)
+    return {self.number}, self._shown(key)
 
 @query
 def contents(self) -> tuple[dict[str, int], dict[str, {item}], dict[str, dict[str, int] | int]]:

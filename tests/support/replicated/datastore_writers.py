@@ -58,6 +58,17 @@ def view(row: Any, names: Sequence[str], release: Release) -> dict[str, Any] | N
     return shown
 
 
+def _without(record: dict[str, Any], names: list[str]) -> dict[str, Any]:
+    return {name: value for name, value in record.items() if name not in names}
+
+
+def _set_fields(row: dict[str, Any] | None, release: Release) -> list[str]:
+    """Returns the release's added fields that do not have their default in a row of the model."""
+    records = [] if row is None else [row, *row["parts"]]
+    names = release.names("field", "detail")
+    return [name for name in names if any(one.get(name, number_of(name)) != number_of(name) for one in records)]
+
+
 def _is_from_restart(error: RaftError) -> bool:
     return error.retryable or isinstance(error, Closed)
 
@@ -86,7 +97,7 @@ class Writer:
                 method, step.key, self._steps, **release.keywords(step.arguments)
             )
         except Refused as refusal:
-            self._check_refusal(refusal, step, oldest)
+            self._check_refusal(refusal, step, release, oldest)
         except ResultLost:
             self._keep(step.model, "result lost")
         except RaftError as error:
@@ -103,7 +114,8 @@ class Writer:
         try:
             node, row = await caller.within(TIMEOUT).call(release.module.Desk.get, key)
         except Refused as refusal:
-            if refusal.code not in _RELEASE_CODES or not self._needs_of_row(key):
+            needs = self._needs_of_row(key) + _set_fields(self.model.items.get(key), release)
+            if refusal.code not in _RELEASE_CODES or not needs:
                 raise
         except RaftError as error:
             if not _is_from_restart(error):
@@ -138,20 +150,24 @@ class Writer:
         assert error.committed in (None, is_applied), error
         self._keep(step.model if is_applied else self.model, f"{type(error).__name__}, committed={error.committed}")
 
-    def _check_refusal(self, refusal: Refused, step: Step, oldest: int) -> None:
+    def _check_refusal(self, refusal: Refused, step: Step, caller: Release, oldest: int) -> None:
         assert refusal.code in _RELEASE_CODES, refusal
         assert (refusal.committed, refusal.retryable) == (False, True)
         retired = self._releases[-1].retired
-        assert any(number_of(name) > oldest or name in retired for name in step.needs), (refusal, step, oldest)
+        may_lack_need = any(number_of(name) > oldest or name in retired for name in step.needs)
+        may_lack_value = any(number_of(name) > oldest for name in _set_fields(self.model.items.get(step.key), caller))
+        assert may_lack_need or may_lack_value, (refusal, step, oldest)
         self.outcomes["refused"] += 1
 
     def _check_row(self, key: str, row: Any, caller: Release, node: int) -> None:
-        common = set(caller.added) & set(self._releases[node].added) - set(self._releases[-1].retired)
-        assert view(row, [*common], caller) == view(self.model.items.get(key), [*common], caller), (
-            key,
-            caller.number,
-            node,
-        )
+        """A hidden field, and one that the node has retired, show their defaults. No other value is misreported."""
+        answering, stored = self._releases[node], self.model.items.get(key)
+        names = caller.names("field", "detail")
+        cleared = [name for name in names if name in caller.hidden or name in answering.retired]
+        kept = [name for name in names if name not in cleared and name not in self._releases[-1].retired]
+
+        expected = stored and _without(stored, cleared) | {"parts": [_without(one, cleared) for one in stored["parts"]]}
+        assert view(row, cleared + kept, caller) == view(expected, cleared + kept, caller), (key, caller.number, node)
 
     def _key(self) -> str:
         return f"{self.name}{self._random.randrange(6)}"

@@ -39,12 +39,13 @@ def with_accounts(source, accounts):
 
 
 class Customers:
-    """Opens accounts, pays into them and reads their statements, and fails at any error or wrong answer."""
+    """Opens accounts, pays into them, edits them and reads their statements, and fails at any error or wrong answer."""
 
     def __init__(self, accounts):
         self.balances = {number: Decimal(number) / 100 for number in range(accounts)}
         self._numbers = count(accounts)
         self._rng = random.Random(0)
+        self.edits_records = True
 
     async def act(self, raft):
         bank, new = type(raft.store), next(self._numbers)
@@ -54,6 +55,20 @@ class Customers:
         for number in (new, self._rng.choice(list(self.balances))):
             await raft.call(bank.deposit, number, Decimal("1.25"))
             self.balances[number] += Decimal("1.25")
+
+        if self.edits_records:
+            await self._edit_record(raft, new)
+
+    async def _edit_record(self, raft, number):
+        """Callers edit the new fields from release 2 on, which has dropped the backfill."""
+        bank = type(raft.store)
+        account = await raft.call(bank.get, number)
+        if hasattr(bank, "backfill") or not hasattr(account, "balance"):
+            account.cents += 300
+        else:
+            account.balance += 3
+        await raft.call(bank.save, number, account)
+        self.balances[number] += 3
 
     async def check(self, raft):
         found = await asyncio.gather(*(raft.call(type(raft.store).statement, number) for number in self.balances))
@@ -88,8 +103,10 @@ async def test_no_call_fails_and_no_value_changes_in_the_three_releases(tmp_path
         await deploy(add)
         await backfill_beside_writes()
         if rolls_back:
+            customers.edits_records = False  # the first release cannot save a filled row
             await deploy(FIRST)  # it changes rows that are filled already
             await deploy(add)
+            customers.edits_records = True
             await backfill_beside_writes()
         for source in (SWITCH, add, SWITCH, RETIRE, SWITCH, RETIRE) if rolls_back else (SWITCH, RETIRE):
             await deploy(source)

@@ -49,11 +49,16 @@ ADD = """\
 +        for line in self.lines:
 +            line.amount = Decimal(line.count)
 @@
-+        order.fill()
+     confirmations: Outbox[Order]
++    is_filling: bool = False
+@@
++        if self.is_filling:
++            order.fill()
          self.orders[order.id] = order
 @@
 +    @command
 +    def backfill(self, after: UUID | None) -> UUID | None:
++        self.is_filling = True
 +        key = None
 +        for key, order in islice(self.orders.scan(after=after), 100):
 +            order.fill()
@@ -72,6 +77,11 @@ SWITCH = """\
 -        order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(UTC)))
 +        first, _, last = new.customer.rpartition(" ")
 +        order = Order(**dict(new, id=new.id or uuid4(), placed=datetime.now(UTC), first=first, last=last))
+@@
+-        if self.is_filling:
+-            order.fill()
++        order.fill()
+         self.orders[order.id] = order
 """
 RETIRE = """\
 -    count: int = Field(default=1, ge=1, le=1_000_000)
@@ -96,13 +106,17 @@ RETIRE = """\
 +    comment: Annotated[str | None, StoredAs("note")] = None
 @@
 -class Shop(Datastore):
-+class Shop(Datastore, retired=["Order.customer", "Line.count"]):
++class Shop(Datastore, retired=["Order.customer", "Line.count", "is_filling"]):
+@@
+     confirmations: Outbox[Order]
+-    is_filling: bool = False
 @@
 -        order.fill()
          self.orders[order.id] = order
 @@
 -    @command
 -    def backfill(self, after: UUID | None) -> UUID | None:
+-        self.is_filling = True
 -        key = None
 -        for key, order in islice(self.orders.scan(after=after), 100):
 -            order.fill()

@@ -59,6 +59,17 @@ def seen_by(number, row):
     return within(row, lambda one: {name: one[name] for name in FIELDS[number]})
 
 
+def has_values_beyond(node, caller, row):
+    """Whether a field that the caller has, and the node lacks, holds anything but its default."""
+    records = [row, row["main"], *row["parts"], *row["by_key"].values()]
+    return any(one[name] for one in records for name in FIELDS[caller] if name not in FIELDS[node])
+
+
+def answered_by(node, row):
+    """A node sends only the fields that it declares."""
+    return within(row, lambda one: {name: one[name] if name in FIELDS[node] else 0 for name in FIELDS[NEWEST]})
+
+
 def as_dict(number, row):
     def convert(one):
         return {name: getattr(one, name) for name in FIELDS[number]}
@@ -125,15 +136,20 @@ async def test_no_value_is_lost_or_misreported(seed):
         caller, key, lists_fields = rng.randrange(len(FIELDS)), rng.randrange(3), rng.random() < 0.7
         desk = releases[caller].Desk
 
-        found = call(pair, desk.all, lists_fields=lists_fields)
-        assert {key: as_dict(caller, row) for key, row in found.items()} == {
-            key: seen_by(caller, row) for key, row in model.items()
-        }
+        if lists_fields and any(has_values_beyond(node, caller, row) for row in model.values()):
+            with pytest.raises(Refused) as caught:
+                call(pair, desk.all)
+            assert caught.value.code == "raftify.unknown_value"
+        else:
+            found = call(pair, desk.all, lists_fields=lists_fields)
+            assert {key: as_dict(caller, row) for key, row in found.items()} == {
+                key: seen_by(caller, answered_by(node, row)) for key, row in model.items()
+            }
 
         row = copy.deepcopy(model.get(key)) or editor.row()
         if key in model and rng.random() < 0.2:
             row["a"] += 1
-            arguments, may_be_refused = (desk.count, key), False
+            arguments, may_be_refused = (desk.count, key), lists_fields and has_values_beyond(node, caller, row)
         else:
             may_be_refused = editor.edit(row, caller) or node < NEWEST
             how = rng.choice(["blindly", "after reading", "as a copy"])
@@ -146,7 +162,8 @@ async def test_no_value_is_lost_or_misreported(seed):
                 raise
             outcomes["refused"] += 1
         else:
-            assert as_dict(caller, result) == seen_by(caller, row)
+            assert not (lists_fields and has_values_beyond(node, caller, row))
+            assert as_dict(caller, result) == seen_by(caller, answered_by(node, row))
             model[key] = row
             outcomes["older caller" if caller < node else "newer caller" if caller > node else "same"] += 1
 

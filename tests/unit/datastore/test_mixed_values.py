@@ -1,8 +1,5 @@
 """A call between releases neither loses nor misreports a field that only one of them declares."""
 
-from datetime import datetime
-from zoneinfo import ZoneInfo
-
 import pytest
 
 from raftify_ffi import Refused, WrongDirectory
@@ -239,55 +236,128 @@ def test_equal_items_keep_their_values_unless_the_caller_removes_one_of_them():
 # ---- an older node ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("lists_fields", [True, False])
 @pytest.mark.parametrize("kind", KINDS)
-async def test_an_older_node_returns_the_stored_values(kind, lists_fields):
-    body = "return {'all': [copy.deepcopy(self.users['ann']), *self.users.values()]}"
-    old, new = releases(body, result="dict[str, list[User]]", kind=kind)
+async def test_an_older_node_refuses_a_result_for_which_it_lacks_a_stored_value(kind):
+    old, new = releases("return {'all': [self.users[name]]}", "name: str", "dict[str, list[User]]", kind)
     pair = await with_ban(new, old)
 
     for method in (new.Desk.ask, new.Desk.act):
-        users = call(pair, method, lists_fields=lists_fields)["all"]
-        assert [(user.email, user.is_banned) for user in users] == [("a", True), ("a", True), ("b", False)]
-    assert call(pair, old.Desk.get, "ann", lists_fields=lists_fields) == old.User(email="a")
+        assert refusal_of(pair, method, "ann") == UNKNOWN
+        assert call(pair, method, "bob") == {"all": [new.User(email="b")]}
+    assert call(pair, old.Desk.get, "ann") == old.User(email="a")
 
 
-async def test_an_older_node_returns_the_stored_values_of_a_whole_table():
+@pytest.mark.parametrize("is_retired", [False, True], ids=["a caller that lists no fields", "a retired field"])
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_node_never_sends_a_value_that_it_does_not_declare(kind, is_retired):
+    """The caller's release of the method may clear it."""
+    _, new = releases("return User(email=self.users['ann'].email)", result="User", kind=kind)
+    keywords = ", retired=['User.is_banned']" * is_retired
+    old = release(record(kind, "User", "email: str"), "return self.users['ann']", result="User", keywords=keywords)
+    pair = await with_ban(new, old)
+
+    for method in (new.Desk.ask, new.Desk.act):
+        assert call(pair, method, lists_fields=is_retired) == new.User(email="a")
+
+
+async def test_an_older_node_refuses_a_whole_table_with_a_value():
     old, new = releases("return self.users", result="dict[str, User]")
     pair = await with_ban(new, old)
 
     for method in (new.Desk.ask, new.Desk.act):
-        assert call(pair, method) == {"ann": new.User("a", True), "bob": new.User("b")}
+        assert refusal_of(pair, method) == UNKNOWN
 
 
-async def test_an_older_leader_returns_the_value_of_a_row_that_it_has_changed():
-    for change in (
-        "self.users['ann'].email = 'x'",
-        "self.users['ann'] = dataclasses.replace(self.users['ann'], email='x')",
-    ):
-        old, new = releases(f"{change}; return self.users['ann']", result="User")
+async def test_an_older_leader_undoes_a_command_whose_result_it_refuses():
+    old, new = releases("self.users['ann'].email = 'x'; return self.users['ann']", result="User")
+    pair = await with_ban(new, old)
 
-        assert call(await with_ban(new, old), new.Desk.act) == new.User("x", True)
+    assert refusal_of(pair, new.Desk.act) == UNKNOWN
+    assert call(pair, old.Desk.get, "ann") == old.User("a")
 
 
-async def test_an_older_node_returns_a_time_with_its_zone():
-    old, new = (release(record("dataclass", "User", "email: str", one)) for one in ("", "seen: datetime | None = None"))
-    pair, seen = Pair(new.Desk), datetime(2030, 3, 1, 9, tzinfo=ZoneInfo("Europe/Paris"))
-    call(pair, new.Desk.put, "ann", new.User("a", seen))
+async def test_an_older_node_refuses_a_field_of_the_class_with_a_value():
+    desk = """
+        class Desk(Datastore):
+            owner: User = User("")
+
+            @command
+            def put(self, user: User) -> None:
+                self.owner = user
+
+            @query
+            def get(self) -> User:
+                return self.owner
+    """
+    old, new = (load(record("frozen", "User", "email: str", one), desk) for one in ("", "is_banned: bool = False"))
+    pair = Pair(new.Desk)
+    call(pair, new.Desk.put, new.User("a", True))
     await pair.restart(old.Desk)
 
-    found = call(pair, new.Desk.get, "ann").seen
-    assert (found, found.tzinfo) == (seen, seen.tzinfo)
+    assert call(pair, old.Desk.get) == old.User("a")
+    assert refusal_of(pair, new.Desk.get) == UNKNOWN
 
 
-async def test_an_older_node_returns_the_recorded_default_and_not_the_callers():
+@pytest.mark.parametrize("kind", ["frozen", "model"])
+@pytest.mark.parametrize(
+    "added",
+    [
+        "Decimal = 0",
+        "float = 1",
+        "Role = Role.GUEST",
+        "frozenset[str] = frozenset('abc')",
+        "datetime = datetime(2030, 3, 1, tzinfo=ZoneInfo('Europe/Paris'))",
+        "Settings = Settings()",
+    ],
+)
+async def test_a_default_of_any_type_refuses_no_result(kind, added):
+    types = "class Role(enum.Enum):\n    GUEST = 1\nclass Settings(BaseModel, frozen=True):\n    size: int = 1\n"
+    old, new = (release(types + record(kind, "User", "email: str", one)) for one in ("", f"added: {added}"))
+    pair = Pair(old.Desk)
+    call(pair, old.Desk.put, "ann", old.User(email="a"))
+    await pair.restart(new.Desk)
+    call(pair, new.Desk.put, "bob", new.User(email="b"))
+    expected = [call(pair, new.Desk.get, name) for name in ("ann", "bob")]
+
+    await pair.restart(old.Desk)
+    assert [call(pair, new.Desk.get, name) for name in ("ann", "bob")] == expected
+
+
+async def test_an_older_node_does_not_let_a_caller_assume_another_default_than_the_recorded_one():
     old, new = releases()
     strict = release(record("dataclass", "User", "email: str", "is_banned: bool = True"))
     pair = await with_ban(new, old)
     call(pair, old.Desk.put, "cy", old.User("c"))
 
-    assert call(pair, strict.Desk.get, "cy") == strict.User("c", False)
+    assert refusal_of(pair, strict.Desk.get, "cy") == UNKNOWN
     assert refusal_of(pair, strict.Desk.put, "dee", strict.User("d")) == UNKNOWN
+
+
+async def test_an_older_leader_puts_no_job_that_would_lack_a_stored_value():
+    desk = """
+        class Desk(Datastore):
+            users: Table[str, User]
+            mails: Outbox[list[User]]
+            addresses: Outbox[str]
+
+            @command
+            def put(self, name: str, user: User) -> None:
+                self.users[name] = user
+
+            @command
+            def mail(self, name: str) -> None:
+                self.mails.put([self.users[name]])
+
+            @command
+            def mail_address(self, name: str) -> None:
+                self.addresses.put(self.users[name].email)
+    """
+    old, new = (load(record("dataclass", "User", "email: str", one), desk) for one in ("", "is_banned: bool = False"))
+    pair = await with_ban(new, old)
+
+    assert refusal_of(pair, old.Desk.mail, "ann") == UNKNOWN
+    call(pair, old.Desk.mail, "bob")
+    call(pair, old.Desk.mail_address, "ann")
 
 
 @pytest.mark.parametrize(
@@ -325,10 +395,13 @@ async def test_an_older_leader_does_not_ignore_an_argument_that_resets_a_field()
 
 async def test_an_older_leader_accepts_changes_that_leave_the_new_field_unset():
     types = record("model", "Changes", "email: str = ''", "{new}")
-    body = "self.users['ann'].email = changes.email; return self.users['ann']"
-    old, new = releases(body, "changes: Changes", "User", "model", types)
+    body = "self.users['ann'].email = changes.email"
+    old, new = releases(body, "changes: Changes", kind="model", types=types)
+    pair = await with_ban(new, old)
 
-    assert call(await with_ban(new, old), new.Desk.act, new.Changes(email="x")) == new.User(email="x", is_banned=True)
+    call(pair, new.Desk.act, new.Changes(email="x"))
+    await pair.restart(new.Desk)
+    assert users_of(pair)["ann"] == ("x", True)
 
 
 # ---- a retired field -------------------------------------------------------------------------------------------------
