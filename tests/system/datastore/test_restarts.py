@@ -26,10 +26,12 @@ class Notes(Datastore):
 
     @query
     def corrupt(self, key: str) -> None:
-        Table.__setitem__(self.notes, key, "corrupt")  # the base class has no guard
+        # A query's `self` is a frozen copy, so this writes to the node's table. The base class has no guard.
+        Table.__setitem__(store.notes, key, "corrupt")
 
 peers = {int(node_id): addr for node_id, addr in json.loads(sys.argv[2]).items()}
-run(Notes(), nodes=peers, node_id=int(sys.argv[1]), config=Config.from_dict(json.loads(sys.argv[3])))
+store = Notes()
+run(store, nodes=peers, node_id=int(sys.argv[1]), config=Config.from_dict(json.loads(sys.argv[3])))
 """
 FIRST = PROGRAM.replace("NOTE", "key.upper()")
 EDITED = PROGRAM.replace("NOTE", 'f"edited at {time.time()} by {random.random()}"')
