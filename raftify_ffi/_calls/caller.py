@@ -16,7 +16,7 @@ import msgspec
 
 from .._bridge.proposals import Outbox
 from .._classes.definition.methods import Method, Query
-from .._classes.versions.copied_refusals import as_newest_refusal
+from .._classes.versions.copied_refusals import newest_refusal_class
 from .._errors import ConnectionFailed, InvalidArgument, NoLeader, QuotaExceeded, RaftTimeout, Refused, plain_copy
 from .._ffi.event_queue import Answer
 from .._ffi.timeouts import DEFAULT, DEFAULT_MS, Timeout, milliseconds, remaining, seconds
@@ -242,9 +242,8 @@ class Caller(ABC):
                 route = await self._route_after_refusal(route, refusal, self._left(timeout, begun), learned)
                 if route is None:
                     # The text of a deterministic class's refusal is its logged outcome, so only the caller can do this.
-                    # A variable would keep the error in a reference cycle with this frame.
-                    if as_newest_refusal(refusal, owner_of(method)) is not refusal:
-                        raise as_newest_refusal(refusal, owner_of(method)) from None
+                    if (kind := newest_refusal_class(refusal, owner_of(method))) is not None:
+                        raise refusal._as_class(kind) from None
                     raise
             left = self._left(timeout, begun)
 

@@ -9,8 +9,14 @@ from ..definition.replicated import versions_of
 
 def as_newest_refusal(error: Refused, newest: type[Any]) -> Refused:
     """Returns the refusal as the class with the same name in the newest version's code, if its own class is a copy."""
+    kind = newest_refusal_class(error, newest)
+    return error if kind is None else error._as_class(kind)
+
+
+def newest_refusal_class(error: Refused, newest: type[Any]) -> type[Refused] | None:
+    """Returns None unless the refusal's class is a copy."""
     if type(error) is Refused:
-        return error
+        return None
 
     for interface in versions_of(newest).values():
         for module in _counterparts(type(error).__module__, interface.cls.__module__, newest.__module__):
@@ -18,8 +24,8 @@ def as_newest_refusal(error: Refused, newest: type[Any]) -> Refused:
             for name in type(error).__qualname__.split("."):
                 kind = getattr(kind, name, None)
             if isinstance(kind, type) and issubclass(kind, Refused) and kind is not type(error):
-                return error._as_class(kind)
-    return error
+                return kind
+    return None
 
 
 def _counterparts(module: str, old: str, new: str) -> list[str]:
