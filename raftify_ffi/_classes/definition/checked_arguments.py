@@ -36,6 +36,11 @@ def arguments_for(signature: inspect.Signature, kinds: Mapping[str, Kind], scope
     return CheckedArguments(signature, kinds, constraints, scope)
 
 
+def load_older_arguments() -> None:
+    """Completes the lazy import. While an entry is applied, a failed import would stop the node."""
+    _ = MatchedArguments
+
+
 class CheckedArguments:
     note = b""
 

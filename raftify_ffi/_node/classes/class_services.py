@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from ..._apply.applier import Applier
+from ..._classes.definition.checked_arguments import load_older_arguments
 from ..._classes.definition.class_rules import ReplayedCode, replayed_code
 from ..._classes.versions.syntax_trees import release_sources
 from ..._context.moment import RUNNING
@@ -72,6 +73,7 @@ class ClassServices(StoreServices):
             self._checks.begin(status.held_index, status.snapshot_index, host.finder.findings)
         if self._checks is not None or machine.prepare_step is None:  # every node runs some of its code
             host.finder.load_call_checks()
+        load_older_arguments()
         machine.attach(host)
         host.finder.check_handlers(machine.declared)
         release_sources()

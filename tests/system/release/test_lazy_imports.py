@@ -200,7 +200,7 @@ def test_the_node_of_a_datastore_loads_nothing_of_deterministic_classes(migratio
         assert (f"raftify_ffi._checks.{checks}" in modules) == bool(migration)
 
 
-def test_a_deterministic_class_has_its_checks_before_the_first_entry(tmp_path):
+def test_a_deterministic_class_has_its_checks_and_its_older_codec_before_the_first_entry(tmp_path):
     program = """
         from raftify_ffi import Config, Raft, kit
         from raftify_ffi.testing._ports import free_ports
@@ -209,7 +209,9 @@ def test_a_deterministic_class_has_its_checks_before_the_first_entry(tmp_path):
         with Raft.build_blocking(1, peers[1], kit.SharedState(), config=Config(log_dir="data"), peers=peers):
             pass
     """
-    assert "raftify_ffi._checks.mistakes.calls" in loaded_by(textwrap.dedent(program), tmp_path)[0]
+    modules, _ = loaded_by(textwrap.dedent(program), tmp_path)
+    assert "raftify_ffi._checks.mistakes.calls" in modules
+    assert "raftify_ffi._classes.definition.old_data.matched_arguments" in modules
 
 
 def test_the_index_of_commands_matches_their_modules():
