@@ -242,6 +242,7 @@ class Refused(ApplyError):
     code: str | None = None
     data: Any = None
     _line = "{}"
+    _is_from_kit = False
 
     def __init__(
         self,
@@ -326,6 +327,15 @@ class Refused(ApplyError):
             return False
         self._line = line
         return True
+
+    def _from_kit(self) -> Refused:
+        """Marks a refusal of the kit, whose codes an application may use too, and returns it."""
+        self._is_from_kit = True
+        return self
+
+    @property
+    def _is_from_library(self) -> bool:
+        return self._is_from_kit or (self.code or "").startswith(("raftify.", "sqlite3."))
 
     def of_the_library(self) -> Refused:
         """Marks the library's own refusals as certainly not done, and returns this refusal."""

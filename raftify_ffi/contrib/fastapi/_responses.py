@@ -58,8 +58,9 @@ class ErrorResponses:
 
         if isinstance(error, Refused) and error.code in self._statuses:
             status = self._statuses[error.code]
-            if not error.code.startswith("raftify."):
+            if not error._is_from_library:
                 return JSONResponse({"detail": error.text, "code": error.code}, status)
+            _log(connection, status, error)
             return JSONResponse({"detail": _DETAILS[_status_of(error)]}, status)
 
         status = _status_of(error)
@@ -75,7 +76,7 @@ def _log(connection: HTTPConnection, status: int, error: RaftError) -> None:
     elif isinstance(error, Refused) and error.code is None:
         text = "%s got status 500, because the refusal has no `code=` to list in `statuses` of attach(): %s"
         log.error(text, request, error)
-    elif isinstance(error, Refused) and not (error.code or "").startswith("raftify."):
+    elif isinstance(error, Refused) and not error._is_from_library:
         text = "%s got status 500, because `statuses` of attach() lacks the refusal's code %r: %s"
         log.error(text, request, error.code, error)
     else:

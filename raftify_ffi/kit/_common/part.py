@@ -68,11 +68,16 @@ class PartProxy:
         except Refused as refusal:
             needed = missing_format(method, refusal)
             if needed is None:
+                refusal._from_kit()
                 raise
 
         limit = self.caller.limit(self._limit)
         await wait_for_format(self.caller, needed, remaining(limit, begun))
-        return await self.within(remaining(limit, begun)).call_in_active_format(method, *args, **kwargs)
+        try:
+            return await self.within(remaining(limit, begun)).call_in_active_format(method, *args, **kwargs)
+        except Refused as refusal:
+            refusal._from_kit()
+            raise
 
     def call_in_active_format[**P, T](
         self, method: Method[Any, P, T], /, *args: P.args, **kwargs: P.kwargs

@@ -151,7 +151,7 @@ class _TypedCodec[V = Any](ValueCodec[V]):
                 "key and setting it again in one transaction",
                 code="unknown_field",
                 committed=False,
-            ) from None
+            )._from_kit() from None
 
     def decode(self, where: str, data: bytes) -> V:
         try:

@@ -118,6 +118,7 @@ class DictCalls:
             return await part.call_in_active_format(Dicts.write_declared, name, *_joined(writes), fields)
         except Refused as refusal:
             if missing_format(Dicts.write_declared, refusal) is None:
+                refusal._from_kit()
                 raise
         self._older_format_until = time.monotonic() + _FORMAT_RECHECK_S
         return [REJECTED] * len(writes)
@@ -273,7 +274,7 @@ class StoredDict[V = Any]:
                 code="too_many",
                 data={"limit": MAX_COMMAND_ITEMS},
                 committed=False,
-            )
+            )._from_kit()
 
     def feed(self, prefix: str, since: int | None, *, retries: bool = True) -> Feed:
         return Feed(self.part, self._name, prefix, since, self._limit, retries=retries)

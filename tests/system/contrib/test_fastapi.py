@@ -21,10 +21,11 @@ from raftify_ffi import (
     Table,
     UniqueViolation,
     command,
+    kit,
 )
 from support.harness import free_addrs, one_node
 from support.harness.rafts import quick_config
-from support.polling import until
+from support.polling import TIMEOUT, until
 from support.running.processes import run_command
 
 fastapi = pytest.importorskip("fastapi")
@@ -99,6 +100,7 @@ async def test_only_the_messages_of_listed_refusals_reach_the_caller(tmp_path, c
         (Refused(SECRET, code="raftify.version"), 503),
         (Refused(SECRET, code="raftify.other_release").of_the_library(), 503),
         (Refused(SECRET, code="raftify.given_up"), 429),
+        (Refused(SECRET, code="sqlite3.IntegrityError"), 409),
         (ResultLost(SECRET, committed=True), 202),
         (Closed(SECRET, committed=True), 202),
         (NoLeader(SECRET, committed=False, retryable=True), 503),
@@ -108,7 +110,7 @@ async def test_only_the_messages_of_listed_refusals_reach_the_caller(tmp_path, c
     ],
 )
 async def test_an_error_gets_its_status_and_a_fixed_text(error, status):
-    app = application(RaftServiceClient.connect, statuses={"raftify.given_up": 429})
+    app = application(RaftServiceClient.connect, statuses={"raftify.given_up": 429, "sqlite3.IntegrityError": 409})
 
     @app.get("/fail")
     async def fail():
@@ -118,6 +120,29 @@ async def test_an_error_gets_its_status_and_a_fixed_text(error, status):
     assert answer[0] == status
     assert SECRET not in answer[1]
     assert "Nothing was changed" not in answer[1]  # an earlier call of the endpoint may have committed
+
+
+async def test_the_kit_s_message_stays_hidden_if_the_application_lists_the_same_code(tmp_path, caplog):
+    (addr,) = free_addrs(1)
+    statuses = dict.fromkeys(["listed", "missing", "no_queue", "too_many"], 404)
+    app = application(lambda: Raft.build(1, addr, Users(), quick_config(tmp_path)), statuses=statuses)
+    calls = {
+        "command": lambda shared: shared.dict(SECRET).increment("key", create=False),
+        "query": lambda shared: shared.queue(SECRET).counts(),
+        "check": lambda shared: shared.dict(SECRET).update(dict.fromkeys(map(str, range(250_001)))),
+    }
+
+    @app.get("/kit/{call}")
+    async def use_kit(call: str):
+        async with kit.connect(addr) as shared:
+            await calls[call](shared.within(TIMEOUT))
+
+    async with lifespan(app):
+        assert "no such action" in (await get(app, "/act/listed"))[1]
+        for call in calls:
+            caplog.clear()
+            status, body = await get(app, f"/kit/{call}")
+            assert (status, SECRET in body, SECRET in caplog.text) == (404, False, True)
 
 
 async def test_a_client_is_ready_while_its_cluster_is(tmp_path):
