@@ -18,7 +18,9 @@ from .job_renewal import JobRenewal
 from .messages import Batch, Delivery, Held, Put, Receipt, Taken, Taker, slot_of
 from .state import Queues
 
-#: How long a waiting worker keeps its place without a call. It calls again after half of that.
+#: A waiting worker keeps its place without a call for as long as its lease, within these bounds. It calls again after
+#: half of that.
+MIN_WAIT_S: Final = 5.0
 WAIT_S: Final = 20.0
 
 

@@ -21,7 +21,7 @@ from .._common.renewal import MAX_LATE_GRANTS, clock
 from .._common.retry import MAX_BACKOFF_S, with_retries
 from .._common.typed import ValueCodec
 from .._common.values import result_of, time_of
-from .calls import WAIT_S, QueueCalls, Request
+from .calls import MIN_WAIT_S, WAIT_S, QueueCalls, Request
 from .jobs import Job, is_cancellation, lease_of, printable
 from .messages import MAX_JOBS_PER_COMMAND, Delivery, Taker
 from .stall_guard import StallGuard
@@ -147,7 +147,8 @@ class Consumer[V = Any]:
         stall = None if max_stall is None else time_of("max_stall", max_stall)
         auto_renew = auto_renew or stall is not None
         waits, scope = limit != 0, CancelScope()
-        taker = Taker(secrets.token_hex(12), length, WAIT_S if waits else 0.0)
+        wait = min(max(length, MIN_WAIT_S), WAIT_S)
+        taker = Taker(secrets.token_hex(12), length, wait if waits else 0.0)
         request = Request(self._stored, taker, count, self._round_robin, direct=bool(auto_renew))
         limit = limit or seconds(self._limit, None)
         timer = asyncio.get_running_loop().call_later(limit, scope.cancel, "timeout") if limit else None
@@ -176,7 +177,7 @@ class Consumer[V = Any]:
                 if not jobs:
                     assigned = partial(self._calls.assigned, self._calls.part.within(self._limit), request, applied)
                     called = asyncio.ensure_future(with_retries(assigned))
-                    if await finishes(called, WAIT_S / 2) and (delivery := called.result()) is not None:
+                    if await finishes(called, wait / 2) and (delivery := called.result()) is not None:
                         jobs = [job_of(delivery)]  # its lease began after the last call
                         continue
                 elif all(job._renewal.is_usable(late) for job in jobs):

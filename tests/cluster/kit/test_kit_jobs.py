@@ -124,6 +124,7 @@ async def test_a_body_is_cancelled_when_its_lease_is_lost(raft_cluster: RaftClus
 async def test_workers_that_end_while_no_leader_is_there_keep_no_job(
     raft_cluster: RaftClusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(consumer, "MIN_WAIT_S", 3600.0)
     monkeypatch.setattr(consumer, "WAIT_S", 3600.0)
     cluster = await raft_cluster(SharedState, nodes=3)
     async with kit.connect(*cluster.addrs.values()) as shared:

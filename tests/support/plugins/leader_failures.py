@@ -65,5 +65,6 @@ def failure(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.setattr("raftify_ffi.testing._cluster.Links", PingAnsweringLinks)
         monkeypatch.setattr(client_caller, "_DEFAULT_TIMEOUT_S", _NEVER_S)
         monkeypatch.setattr(watch, "_LONG_POLL_S", _NEVER_S)
+        monkeypatch.setattr(consumer, "MIN_WAIT_S", _NEVER_S)
         monkeypatch.setattr(consumer, "WAIT_S", _NEVER_S)
     return Failure(request.param == "silent")

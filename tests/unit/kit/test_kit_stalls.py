@@ -32,6 +32,26 @@ def simulate(program, *, stall=0, format=3, **network):
     run(replace(profile, first_format=format, upgrade_at=1e6), scenario=Scenario)
 
 
+@pytest.mark.parametrize(("lease", "longest_delay"), [(1, 5), (8, 8), (60, 20)])
+def test_a_dead_idle_worker_delays_a_job_for_its_lease_within_bounds(lease, longest_delay):
+    class Scenario:
+        def __init__(self, world):
+            self.world, self.idle = world, None
+
+        def start(self, client):
+            self.idle = self.idle or client.spawn(client.shared.queue("mail").take(lease=lease))
+
+        async def finish(self):
+            queue = self.world.new_client().shared.queue("mail")
+            await queue.put("letter")
+            assert (await queue.counts()).taken == 1  # it is reserved for the idle worker
+            job = await queue.take(timeout=longest_delay)
+            assert job.attempt == 1
+
+    faults = (Fault(at=2, kind="kill", client=0, seconds=0),)
+    run(replace(Profile.draw("Scenario", 0), **CALM, duration=3, limits={}, faults=faults), scenario=Scenario)
+
+
 @pytest.mark.parametrize(("max_stall", "is_kept"), [(None, False), (5, False), (10, True)])
 def test_a_job_outlasts_a_stall_of_up_to_max_stall(max_stall, is_kept):
     async def program(shared):
