@@ -24,6 +24,7 @@ from .._values.constraints.declared import Scope
 from .._values.types.annotations import Kind
 from .._values.types.any_as_json import with_any_as_json
 from .._values.types.records import FieldWrapper
+from .._values.types.stored_types import Member
 from .calls.across_releases import across_releases
 from .class_attributes import check_class_attributes
 from .indexes.declared import reject_indexes_in_records
@@ -31,7 +32,7 @@ from .indexes.unique_fields import with_unique_fields
 from .releases.retired import check_retired
 from .releases.traced_changes import TracedChanges
 from .rows.row_type import RowType, field_types
-from .state.schema import schema_of
+from .state.schema import members_of, schema_of
 lazy from .calls.other_call import OtherCall
 
 
@@ -73,6 +74,12 @@ class DatastoreRules(ClassRules):
             class_value = outbox(stored_name)
         setattr(cls, field, outbox.declare(where, value_type, class_value))
         return analyze_type_of(where, with_any_as_json(value_type))
+
+    def job_types(self, cls: type[Any]) -> dict[str, list[Member]]:
+        types: dict[str, list[Member]] = {}
+        for field, kind in layout_of(cls).outboxes.items():
+            types.setdefault(getattr(cls, field)._queue, []).extend(members_of(kind.info))
+        return types
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         _check_fields(cls.__name__, layout)

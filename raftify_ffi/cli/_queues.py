@@ -9,11 +9,14 @@ from typing import Any, Final
 
 import click
 
+from .._values.json.json_wrapped import without_secrets
 from . import _calls, _options, _paging, _render, _service, _values
 from ._exit import CliError
 from ._program_signals import ProgramSignals
 from ._programs import typed_program
-lazy from ..kit import Shared, TimerInfo
+lazy from .._client.remote_caller import RemoteCaller
+lazy from ..kit import JobInfo, Shared, TimerInfo
+lazy from ..kit._queues.handles import Letter
 lazy from ..kit._queues.messages import Counts
 
 _STATES: Final = click.Choice(["waiting", "delayed", "taken", "dead"])
@@ -27,6 +30,15 @@ _after_number_option = click.option(
     metavar="NUMBER",
     help="Start after the job with this number.",
 )
+
+
+async def _masked[T: (JobInfo, Letter, TimerInfo)](shared: Shared, queue: str, jobs: list[T]) -> list[T]:
+    """Masks the secrets in the values. The cluster knows their type only if its class has an outbox for the queue."""
+    caller = shared._caller
+    assert isinstance(caller, RemoteCaller)
+    description = await caller._description(None, caller.default_timeout)
+    job_type = description.job_types.get(shared._names.stored(queue), [])
+    return [job._replace(value=without_secrets(job.value, job_type)) for job in jobs]
 
 
 @click.group("queue")
@@ -171,9 +183,11 @@ def _list(addr: str, prefix: str, after: str | None, limit: int, output: str | N
 @_options.output_option
 def _jobs(addr: str, name: str, state: Any, after: int, limit: int, output: str | None) -> None:
     """List the jobs of QUEUE that are in one state, by number."""
-    with _paging.page(
-        addr, limit, lambda shared, most: shared.queue(name).jobs(state, after=after, limit=most)
-    ) as jobs:
+
+    async def read(shared: Shared, most: int) -> list[JobInfo]:
+        return await _masked(shared, name, await shared.queue(name).jobs(state, after=after, limit=most))
+
+    with _paging.page(addr, limit, read) as jobs:
         rows = [_calls.plain(job._asdict()) for job in jobs]
         _paging.print_rows(rows, ("number", "priority", "attempts", "value", "reason"), output)
 
@@ -185,9 +199,14 @@ def _jobs(addr: str, name: str, state: Any, after: int, limit: int, output: str 
 @_number_argument
 def _job(addr: str, name: str, number: int) -> None:
     """Show the job NUMBER of QUEUE as JSON. The exit code is 1 if it is done, removed or expired."""
-    job = _service.ask(addr, lambda shared: shared.queue(name).job(number))
-    if job is None:
-        raise _no_job(name, number)
+
+    async def read(shared: Shared) -> list[JobInfo]:
+        job = await shared.queue(name).job(number)
+        if job is None:
+            raise _no_job(name, number)
+        return await _masked(shared, name, [job])
+
+    (job,) = _service.ask(addr, read)
     _render.print_json(_calls.plain(job._asdict()))
 
 
@@ -203,9 +222,11 @@ def _no_job(name: str, number: int) -> CliError:
 @_paging.limit_option
 def _dead(addr: str, name: str, after: int, limit: int) -> None:
     """Show the dead letters of QUEUE as JSON: the jobs whose last attempt failed, with the reason."""
-    with _paging.page(
-        addr, limit, lambda shared, most: shared.queue(name).dead_letters(after=after, limit=most)
-    ) as dead:
+
+    async def read(shared: Shared, most: int) -> list[Letter]:
+        return await _masked(shared, name, await shared.queue(name).dead_letters(after=after, limit=most))
+
+    with _paging.page(addr, limit, read) as dead:
         _render.print_json([_calls.plain(letter._asdict()) for letter in dead])
 
 
@@ -303,9 +324,14 @@ def _list_timers(addr: str, prefix: str, after: str | None, limit: int, output: 
 @click.argument("name", metavar="TIMER")
 def _show_timer(addr: str, name: str) -> None:
     """Show TIMER as JSON. The exit code is 1 if no timer of this name will fire again."""
-    timer = _service.ask(addr, lambda shared: shared.timers.get(name))
-    if timer is None:
-        raise _no_timer(name)
+
+    async def read(shared: Shared) -> list[TimerInfo]:
+        timer = await shared.timers.get(name)
+        if timer is None:
+            raise _no_timer(name)
+        return await _masked(shared, timer.queue, [timer])
+
+    (timer,) = _service.ask(addr, read)
     _render.print_json(_fields_of(timer))
 
 

@@ -13,6 +13,7 @@ from ..._tables.index_markers import Index
 from ..._values.constraints.declared import Scope
 from ..._values.types.annotations import Kind
 from ..._values.types.renamed_types import renamed_field_in
+from ..._values.types.stored_types import Member
 from .atomic_classes import check_atomic_fields
 from .datastore_hints import Benefit
 from .interface import Interface
@@ -84,6 +85,10 @@ class ClassRules:
             f"{cls.__name__}.{field} is an Outbox, which only a Datastore can have; declare a field `queues: kit.Queues`, "
             "and call `self.queues.put(…)`"
         )
+
+    def job_types(self, cls: type[Any]) -> dict[str, list[Member]]:
+        """Returns the type of the jobs in each queue for which the class has outboxes."""
+        return {}
 
     def check_layout(self, cls: type[Any], layout: Layout) -> None:
         """Raises `TypeError` if the class cannot have these fields or markers."""

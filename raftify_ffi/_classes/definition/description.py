@@ -11,6 +11,7 @@ from ..._values.codec.coders import encoder
 from ..._values.codec.renaming import Renaming
 from ..._values.types.additions import Default, strip
 from ..._values.types.annotations import kind_at
+from ..._values.types.stored_types import Member
 from .interface import Interface
 from .layout import Layout, Part
 from .methods import Query
@@ -77,6 +78,8 @@ class Description(msgspec.Struct, omit_defaults=True):
     is_rehearsed: bool = msgspec.field(name="rehearsed", default=False)
     #: Whether the nodes fill in the arguments and fields that a call omits (`ClassRules.converts_calls`).
     converts_calls: bool = msgspec.field(name="datastore", default=False)
+    #: By queue: the type of the jobs that the class's outboxes put into it.
+    job_types: dict[str, list[Member]] = {}
 
 
 def base_names(cls: type[Any]) -> list[str]:
@@ -124,6 +127,7 @@ def description_of(interface: Interface) -> Description:
     methods, bases = _methods(commands, queries_of(interface)), base_names(interface.cls)
     description = Description(interface.name, interface.version, methods, bases)
     description.converts_calls = interface.cls.__raftify_rules__.converts_calls
+    description.job_types = interface.cls.__raftify_rules__.job_types(interface.cls)
     return description
 
 

@@ -8,6 +8,8 @@ from typing import Any, Self
 class OutboxField(ABC):
     """An attribute of the class, and not of its objects, because the kit stores the jobs."""
 
+    _queue: str
+
     @abstractmethod
     def __init__(self, queue: str) -> None: ...
 

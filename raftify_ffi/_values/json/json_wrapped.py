@@ -5,7 +5,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ..._util.wrapped_values import SECRET_NAMES, normalized_url
-from ..types.stored_types import Member
+from ..types.stored_types import RECORD, Member
 from .json_scalars import MemberForm, Str
 from .json_text import InvalidValue
 
@@ -30,6 +30,34 @@ def masked(members: list[Member]) -> list[Member]:
 def has_secrets(members: list[Member]) -> bool:
     inner = [types for one in members for types in (*one.items, *(field.type for field in one.fields))]
     return any(one.kind in SECRET_NAMES for one in members) or any(map(has_secrets, inner))
+
+
+def without_secrets(value: Any, members: list[Member]) -> Any:
+    """Masks JSON-like data wherever a member of the type has a secret. The data need not have that type."""
+    if isinstance(value, dict):
+        return {key: without_secrets(item, _types_at(members, key)) for key, item in value.items()}
+    if isinstance(value, list):
+        return [without_secrets(item, _types_at(members, index)) for index, item in enumerate(value)]
+
+    is_secret = isinstance(value, (str, bytes)) and any(one.kind in SECRET_NAMES for one in members)
+    return MASK if is_secret else value
+
+
+def _types_at(members: list[Member], place: str | int) -> list[Member]:
+    """Returns the types that a key or a position has in any of the members."""
+    found: list[Member] = []
+    for one in members:
+        types: dict[str | int, list[Member]]
+        if one.kind == RECORD and one.is_array:
+            types = dict(enumerate((field.type for field in one.fields), start=one.tag is not None))
+        elif one.kind == RECORD:
+            types = {field.name: field.type for field in one.fields}
+        elif one.kind == "tuple":
+            types = dict(enumerate(one.items))
+        else:
+            types = {place: one.items[-1]} if one.items else {}
+        found += types.get(place, [])
+    return found
 
 
 class Url(Str):
