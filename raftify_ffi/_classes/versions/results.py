@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import itertools
 import typing
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -12,8 +13,9 @@ from msgspec import inspect as seen
 from ..._util.models import MODEL_KEY, UNSET_KEY
 from ..._values.types.added_values import selected, types_within
 from ..._values.types.additions import Path
+from ..._values.types.json_type import JsonType
 from ..._values.types.renamed_types import as_stored
-from ..._values.types.type_info import ModelType, type_info
+from ..._values.types.type_info import ModelType, flattened, type_info
 from ..._values.widening.converters import widening
 from ..definition.interface import Interface
 from ..definition.methods import Method
@@ -62,10 +64,23 @@ def _reader(own: Signature, active: Signature) -> Callable[[bytes], Any] | None:
                 raise DecodeError(str(error)) from error
 
         return read
-    if not (given.records or given.enums):
-        return active.result
+    if not (given.records or given.enums) and _may_match_as_json(given.info, wanted.info):
+        return own.result
     # An older caller fails only on a result that its narrower type cannot hold.
     return own.result if widening(wanted.annotation, given.annotation) else None
+
+
+def _may_match_as_json(given: seen.Type, wanted: seen.Type) -> bool:
+    """Whether one type has `Json` in place of a part of the other. Only the result then shows whether it fits."""
+    for one, other in itertools.product(flattened(given), flattened(wanted)):
+        match one, other:
+            case (seen.CustomType(cls=JsonType()), _) | (_, seen.CustomType(cls=JsonType())):
+                return True
+            case seen.ListType(), seen.ListType() if _may_match_as_json(one.item_type, other.item_type):
+                return True
+            case seen.DictType(), seen.DictType() if _may_match_as_json(one.value_type, other.value_type):
+                return True
+    return False
 
 
 class _Record(NamedTuple):

@@ -95,7 +95,10 @@ async def test_a_query_is_answered_in_the_version_in_force(tmp_path: Path) -> No
     state.coins = []
     new, old = RaftServiceClient.connect(addr), RaftServiceClient.connect(addr)
     async with Raft.build(1, addr, state, config) as raft, new, old:
-        assert await new.within(TIMEOUT).call(New.total) == 1, "version 1 is active"
+        assert await new.within(TIMEOUT).call(Old.total) == 1, "version 1 is active"
+        assert await new.call(New.count) == 1
+        with pytest.raises(Refused, match="that version returns another type"):
+            await new.call(New.total)
         await raft.set_version(2, timeout=TIMEOUT)
         assert await new.call(New.total) == [1]
         assert await old.call(Old.count) == 1, "this query is the same in both"

@@ -68,6 +68,64 @@ async def test_a_failed_upgrade_names_its_row_and_the_next_step(tmp_path):
         assert await raft.read(lambda club: [one.years for one in club.members.values()]) == [30, 40, 50]
 
 
+RESULTS = """
+class ShopV1(Datastore, name="Shop"):
+    orders: int = 0
+
+    @command
+    def order(self) -> int:
+        self.orders += 1
+        return self.orders
+
+    @query
+    def count(self) -> int:
+        return self.orders
+
+    @query
+    def totals(self) -> dict[str, int]:
+        return {"orders": self.orders}
+
+class Shop(Datastore, version=2, before=ShopV1):
+    orders: int = 0
+
+    @command
+    def order(self) -> str:
+        self.orders += 1
+        return str(self.orders)
+
+    @query
+    def count(self) -> str:
+        return str(self.orders)
+
+    @query
+    def totals(self) -> dict:
+        return {"orders": self.orders}
+"""
+
+
+@pytest.mark.parametrize("is_client", [False, True], ids=["node", "client"])
+async def test_a_call_is_refused_while_the_active_version_returns_another_plain_type(tmp_path, is_client):
+    async def assert_refused(caller, *methods):
+        for method in methods:
+            with pytest.raises(Refused) as refusal:
+                await caller.call(method)
+            assert (refusal.value.code, refusal.value.committed) == ("raftify.version", False)
+
+    shop = load(RESULTS)
+    async with one_node(tmp_path, shop.ShopV1()) as raft:
+        await raft.call(shop.ShopV1.order)
+
+    async with one_node(tmp_path, shop.Shop()) as raft, RaftServiceClient.connect(raft.addr) as client:
+        caller = client if is_client else raft
+        await assert_refused(caller, shop.Shop.order, shop.Shop.count)
+        assert await caller.call(shop.Shop.totals) == {"orders": 1}
+
+        await raft.set_version(2)
+        assert [await caller.call(shop.Shop.order), await caller.call(shop.Shop.count)] == ["2", "2"]
+        await assert_refused(raft, shop.ShopV1.order, shop.ShopV1.count)
+        assert await caller.call(shop.ShopV1.totals) == {"orders": 2}
+
+
 SHORT_AGE = "age: Annotated[str, msgspec.Meta(max_length=2)]"
 
 
