@@ -96,8 +96,8 @@ class NotedArguments:
         return self.read_converted(self.convert(given, self.conversion(self._note)), state)
 
     def _without_own_note(self, data: bytes | memoryview | Raw) -> bytes | None:
-        view, end = memoryview(data), len(self._noted_header)
-        return self._header + view[end:] if bytes(view[:end]) == self._noted_header else None
+        data = bytes(data)  # for a small call, copies are faster than views
+        return self._header + data[len(self._noted_header) :] if data.startswith(self._noted_header) else None
 
     # ---- the steps for another release's call ------------------------------------------------------------------------
 
