@@ -23,14 +23,18 @@ class CallerNote(msgspec.Struct, omit_defaults=True):
     positions: dict[str, list[str]] = {}
     #: The members of enums whose values are integers, because `auto()` renumbers them.
     members: dict[str, dict[str, int]] = {}
-    #: The fields of each record. In the arguments, they include the retired ones, whose values the caller gives up.
+    #: The fields of each record.
     fields: dict[str, list[str]] = {}
+    #: The retired fields of the records in the arguments, whose stored values the caller gives up.
+    retired: dict[str, list[str]] = {}
 
     def is_default(self, place: str, data: bytes | msgspec.Raw) -> bool:
         return any(is_same_value(data, default) for default in self.defaults.get(place, ()))
 
     def lacks(self, record: Record, name: str) -> bool:
-        """Whether the caller's release lacks a field that its call omits."""
+        """Whether the caller's release lacks a field that its call omits, and has not retired it."""
+        if name in self.retired.get(record.place, ()):
+            return False
         declared = self.fields.get(record.place)
         return not record.may_omit(name) if declared is None else name not in declared
 
@@ -71,13 +75,14 @@ def note_of(arguments: Shape, result: Shape, retired: Collection[str]) -> Caller
         for one in record.fields.values():
             if one.has_constant_default:
                 note.defaults[one.shape.place] = list(map(msgspec.Raw, one.spellings_of_default))
+        if record.cls is not None:
+            note.fields[record.place] = _names_in(record)
 
     for record in arguments.all_records:
-        if record.cls is not None:
-            prefix = record.entry_for("")
-            given_up = sorted(entry.removeprefix(prefix) for entry in retired if entry.startswith(prefix))
-            note.fields[record.place] = [*_names_in(record), *given_up]
-    note.fields |= {record.place: _names_in(record) for record in result.all_records}
+        prefix = record.entry_for("")
+        given_up = sorted(entry.removeprefix(prefix) for entry in retired if entry.startswith(prefix))
+        if record.cls is not None and given_up:
+            note.retired[record.place] = given_up
 
     for shape in (*arguments.within(), *result.within()):
         note.positions |= {record.place: list(record.fields) for record in shape.records if record.is_array}

@@ -17,7 +17,8 @@ def call(pair: Pair, method: Any, *arguments: Any, lists_fields: bool = True) ->
     given = msgpack.decode(signature.write(arguments, {}), type=dict[str, Raw])
     if not lists_fields and "$caller" in given:
         note = msgpack.decode(given["$caller"], type=dict[str, Raw])
-        given["$caller"] = Raw(msgpack.encode({key: value for key, value in note.items() if key != "fields"}))
+        kept = {key: value for key, value in note.items() if key not in ("fields", "retired")}
+        given["$caller"] = Raw(msgpack.encode(kept))
     data = pair.leader.interface.beginning(method.name) + msgpack.encode(given)
 
     if isinstance(method, Query):

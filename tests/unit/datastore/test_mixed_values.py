@@ -421,6 +421,15 @@ async def test_a_retired_field_refuses_no_call():
         assert call(await with_ban(declaring, retiring), declaring.Desk.act, user) == declaring.User("b")
 
 
+async def test_a_field_that_the_caller_has_retired_refuses_no_call_on_a_node_that_never_had_it():
+    old, new = releases()
+    retiring = release(record("dataclass", "User", "email: str"), keywords=", retired=['User.is_banned']")
+    pair = await with_ban(new, old)
+
+    call(pair, retiring.Desk.put, "cy", retiring.User("c"))
+    assert [call(pair, retiring.Desk.get, name).email for name in ("ann", "cy")] == ["a", "c"]
+
+
 def test_a_retired_field_is_not_dropped_for_a_caller_that_lacks_its_replacement():
     old = release(record("dataclass", "User", "name: str = ''"))
     new = release(record("dataclass", "User", "first: str = ''"), keywords=", retired=['User.name']")
