@@ -18,7 +18,7 @@ from msgspec import inspect, json, msgpack
 from .._classes.definition.description import Description, MethodDescription, ParameterDescription
 from .._errors import ApplyError, InvalidArgument, Refused
 from .._model.call_format import NOTE_KEY
-from .._model.wrong_cluster import SQL_CLUSTER
+from .._model.wrong_cluster import is_from_sql_cluster
 from .._util.escape import escape_json
 from .._values.json.head_types import members_of_text
 from .._values.json.json_wrapped import MASK, has_secrets
@@ -210,7 +210,7 @@ async def _described(client: RaftServiceClient, path: bytes, timeout: float) -> 
         answer = await _cluster.after_bootstrap(timeout, lambda left: client.query(asked, timeout=left))
         return msgpack.decode(answer, type=Description)
     except (InvalidArgument, ApplyError, msgspec.MsgspecError) as error:
-        if isinstance(error, Refused) and (error.code or "").startswith("raftify.") and error.text != SQL_CLUSTER:
+        if isinstance(error, Refused) and (error.code or "").startswith("raftify.") and not is_from_sql_cluster(error):
             raise
         # A store of bytes does not understand the question, or answers none.
         reason = f" ({one_line(error)})" if isinstance(error, InvalidArgument) else ""
