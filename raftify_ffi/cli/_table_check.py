@@ -29,6 +29,8 @@ from ._table_spool import Batch, Conflict, Spool
 
 #: The leader rejects a row with these errors.
 _ROW_ERRORS: Final = (Refused, ProposalTooLarge)
+#: A batch may take several calls, which advance only between the reading of two batches.
+_BATCHES_IN_FLIGHT: Final = 4
 #: A message spells out no longer argument of a command.
 _MAX_WORD: Final = 200
 
@@ -74,7 +76,7 @@ class ImportCheck:
         try:
             for batch in self._batches(writes):
                 running.append(self._cluster.start(self._check_batch(batch)))
-                if len(running) > 1:
+                if len(running) == _BATCHES_IN_FLIGHT:
                     self._cluster.run(running.pop(0))
             for task in running:
                 self._cluster.run(task)
@@ -149,7 +151,7 @@ class ImportCheck:
     def _keep(self, batch: Batch, preview: Preview) -> None:
         for position, data in preview.completed.items():
             batch.rows[position] = batch.rows[position][0], data
-        self._spool.add_rows(batch)
+        self._spool.add_rows(batch._replace(checked_by=preview.checked_by))
         self._spool.add_claims(batch, preview.claims)
 
         self.rows[batch.name] += preview.count

@@ -1,7 +1,7 @@
 """`raftify_cli table import`: checks a whole file, and then writes its rows in batches."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from functools import partial
 
 from .._errors import Refused
 from .._values.json.json_text import quoted
@@ -124,12 +124,17 @@ class _Upload:
             self._has_committed = True
 
     def _send_rows(self, batch: Batch) -> None:
-        restores = self._check.restores(batch.name)
-        options: dict[str, Any] = {"replaces": self._mode.replaces, "restores": restores, "merges": batch.merges}
+        upsert = partial(
+            self._cluster.admin.upsert,
+            batch.name,
+            replaces=self._mode.replaces,
+            restores=self._check.restores(batch.name),
+            merges=batch.merges,
+            checked_by=batch.checked_by,
+        )
         while batch.rows:
             self._sending = batch.numbers[0]
-            upsert = self._cluster.admin.upsert(batch.name, batch.rows, sharing=self._spool.sharing(batch), **options)
-            count = self._cluster.run(upsert)
+            count = self._cluster.run(upsert(batch.rows, sharing=self._spool.sharing(batch)))
 
             self._committed_number, self._has_committed = batch.numbers[count - 1], True
             self._committed_rows += count

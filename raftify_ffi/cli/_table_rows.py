@@ -22,6 +22,7 @@ ALARMS: Final = ""
 type Write = tuple[str, bytes, bytes, bool]
 
 _LINE_FORMS: Final = '{"table": …, "key": …, "value": …}, {"field": …, "value": …} or {"alarm": …, "seconds": …}'
+_ROW_NAMES: Final = frozenset({"table", "key", "value"})
 _ADVICE_FOR_ROWS: Final = "to import rows of your own, pass --table TABLE and --key COLUMN"
 _NAME: Final = json_form([Member("str")])
 _SECONDS: Final = json_form([Member("float")])
@@ -62,7 +63,7 @@ class ExportLines:
 
     def _encoded(self, line: Any) -> Write | None:
         names = (line if isinstance(line, dict) else {}).keys()
-        if names == {"table", "key", "value"}:
+        if names == _ROW_NAMES:
             return self._stored_value(str(line["table"]), line)
         if names == {"field", "value"}:
             return self._stored_value(str(line["field"]), line)

@@ -60,6 +60,8 @@ class UpsertRows(_Write, tag="upsert"):
     merges: bool = False
     #: The keys of the rows that may have the unique value of another row.
     sharing: frozenset[bytes] = frozenset()
+    #: From the `Preview` of these rows, once they are completed. The same check does not run again for a new row.
+    checked_by: bytes = b""
 
 
 class SetField(_Write, tag="set_field"):
@@ -110,6 +112,8 @@ class Preview(msgspec.Struct):
     adds_rows: bool = False
     #: The rows that would be stored with other bytes, for example with defaults. Those of a merge are not known yet.
     completed: dict[int, bytes] = {}
+    #: Identifies the check that has accepted the completed rows.
+    checked_by: bytes = b""
     #: Why a restored row breaks a constraint.
     violations: dict[int, str] = {}
     claims: list[Claim] = []

@@ -19,7 +19,7 @@ from ..types.json_type import MAX_DEPTH
 from ..types.stored_types import NONE, RECORD, VALUES, VARIABLE_TUPLE, Member, type_text
 from ..types.type_text import WRAPPED_TYPES
 from .json_scalars import TEXT_FORMS, Choices, DecimalNumber, Float, Int, MemberForm, WholeNumber
-from .json_text import InvalidValue, UnknownField, at, quoted
+from .json_text import InvalidValue, UnknownField, add_step, at, quoted
 from .json_wrapped import Secret, Url, has_secrets
 from .untyped import OMITTED, decode_untyped
 
@@ -298,11 +298,15 @@ class _Record(MemberForm):
             entries[self._tag[0]] = self._tag[1]
             if self._tag[0] not in self._fields:
                 given.pop(self._tag[0], None)
-        for name, item in given.items():
-            if name in self._fields:
-                entries[name] = at(name, self._fields[name].store, item)
-            else:
-                at(name, self._skip_field, name)
+        try:
+            for name, item in given.items():
+                if name in self._fields:
+                    entries[name] = self._fields[name].store(item)
+                else:
+                    self._skip_field(name)
+        except InvalidValue as error:
+            add_step(error, name)
+            raise
 
         if self._is_array:
             return [entries.get(name, Raw(OMITTED)) for name in self._names]

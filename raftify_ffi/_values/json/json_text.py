@@ -44,9 +44,13 @@ def at(step: str | int, convert: Callable[[Any], Any], value: Any) -> Any:
     try:
         return convert(value)
     except InvalidValue as error:
-        is_name = isinstance(step, str) and step.isidentifier()
-        error.path = (f".{step}" if is_name else f"[{quoted(step)}]") + error.path
+        add_step(error, step)
         raise
+
+
+def add_step(error: InvalidValue, step: str | int) -> None:
+    is_name = isinstance(step, str) and step.isidentifier()
+    error.path = (f".{step}" if is_name else f"[{quoted(step)}]") + error.path
 
 
 def quoted(value: Any) -> str:
