@@ -13,6 +13,7 @@ from fastapi.responses import PlainTextResponse
 
 from ... import Raft, RaftError, RaftServiceClient, Removed
 from ..._util.cancel_scope import cancel_all
+from ._event_streams import EventStreams
 from ._responses import ErrorResponses, log
 
 _PROBE_TIMEOUT_S: Final = 1.0
@@ -31,6 +32,9 @@ def attach[C: Cluster](
 
     It adds the probes `/healthz` and `/readyz`, and turns the library's errors into responses. If the node fails or `main`
     raises, the process logs the reason and exits with status 1, so that its supervisor restarts it.
+
+    On Ctrl-C or SIGTERM, it ends the open responses of type `text/event-stream`, so that a live page does not block the
+    shutdown. The server still gets the signal.
 
     Args:
         app: The application. Its own lifespan starts earlier, and ends later.
@@ -64,6 +68,7 @@ def attach[C: Cluster](
 
     responses = ErrorResponses(statuses or {})
     attachment = _Attachment(factory, main)
+    app.add_middleware(attachment.streams.middleware)
     router = APIRouter(lifespan=attachment.lifespan, include_in_schema=False)
     router.get("/healthz")(attachment.healthz)
     router.get("/readyz")(attachment.readyz)
@@ -77,6 +82,7 @@ class _Attachment[C: Cluster]:
         self._factory = factory
         self._main = main
         self._cluster: C | None = None
+        self.streams = EventStreams()
 
     @asynccontextmanager
     async def lifespan(self, _: FastAPI) -> AsyncIterator[None]:
@@ -92,7 +98,8 @@ class _Attachment[C: Cluster]:
             self._cluster = cluster
             tasks = [asyncio.create_task(_watch_node(cluster)), asyncio.create_task(self._run_main(cluster))]
             try:
-                yield
+                with self.streams.ending_on_signals():
+                    yield
             finally:
                 await cancel_all(tasks)
                 self._cluster = None

@@ -13,7 +13,6 @@ from support.running.processes import run_command
 
 
 @pytest.mark.deep
-@pytest.mark.prints_traceback("timeout graceful shutdown exceeded")
 def test_a_page_gets_each_change_and_holds_up_no_end(tmp_path: Path) -> None:
     for package in ("fastapi", "uvicorn"):
         pytest.importorskip(package)
