@@ -49,6 +49,11 @@ def rehearse(
 
     if directory is None and against is None:
         raise InvalidUsage(_NOTHING_TO_COMPARE)
+    if directory is not None and not Path(directory).exists():
+        raise InvalidUsage(
+            f"{directory}: no such directory or file; pass a node's directory, such as ./logs/node-1, or a backup from "
+            "`raftify_cli snapshot save`"
+        )
     if directory is not None and not Path(directory).is_file():
         report(directory, 0, 0)  # names a wrong directory
 

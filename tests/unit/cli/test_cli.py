@@ -34,6 +34,11 @@ def test_a_wrong_path_is_named(tmp_path: Path, command: tuple[str, ...]) -> None
     assert "nowhere" in said and "no such directory" in said
 
 
+def test_rehearse_says_how_to_get_the_data_of_an_address(tmp_path: Path) -> None:
+    said = failure(raftify_cli(tmp_path, "rehearse", "127.0.0.1:7001", "--store", "desk:Desk"), ExitCode.USAGE)
+    assert "127.0.0.1:7001: no such directory or file" in said and "snapshot save" in said
+
+
 def test_a_file_in_place_of_a_directory_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("x")
     assert "this is a file" in failure(raftify_cli(tmp_path, "debug", "persisted", "file"), ExitCode.USAGE)
