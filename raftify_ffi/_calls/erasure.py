@@ -36,7 +36,15 @@ async def erase(
         await caller.propose(call, time_left())
 
     status = await erase_files(start, poll, on_progress, remaining(limit, begun))
-    return ErasureResult(status.index, status.absent, tuple(plan.retired), status.saved_states, status.has_store_files)
+    return ErasureResult(
+        status.index,
+        status.absent,
+        tuple(plan.retired),
+        status.saved_states,
+        status.has_store_files,
+        plan.unfinished_jobs,
+        plan.dead_letters,
+    )
 
 
 async def _plan(caller: Caller, time_left: Callable[[], Timeout]) -> ErasurePlan:

@@ -10,6 +10,7 @@ import msgspec
 from .._apply.faults import LocalFault, is_node_fault
 from .._bridge.recording import Recording
 from .._capacity.plan import NodePlan
+from .._classes.definition.erasure_plan import ErasurePlan
 from .._classes.definition.format_markers import Derived
 from .._classes.definition.interface import Interface, in_format
 from .._classes.definition.methods import Method
@@ -168,8 +169,8 @@ class DatastoreMachine(Machine, Prepare):
         is_kits = has_path or (is_kit_method(method) and self.interface.name != KIT_CLASS)
         return self.kit.load() if is_kits and self._serves_kit else self
 
-    def history_calls(self) -> list[bytes]:
-        return super().history_calls() if self.kit.used is None else self.kit.used.history_calls()
+    def erasure_plan(self, retired: list[str]) -> ErasurePlan:
+        return super().erasure_plan(retired) if self.kit.used is None else self.kit.used.erasure_plan(retired)
 
     def monitored_state(self) -> Replicated:
         return (self.kit.used or self).state

@@ -18,6 +18,7 @@ from .._bridge.recording import Recording
 from .._capacity.admission import WorkShare
 from .._capacity.limits import Limits
 from .._capacity.plan import AMPLE_PLAN, NodePlan, ShareOwner, with_headroom
+from .._classes.definition.erasure_plan import ErasurePlan
 from .._classes.definition.interface import Interface, in_format
 from .._classes.definition.methods import Method
 from .._classes.definition.part_paths import PartMethod, Recent, ResolvedPath
@@ -54,7 +55,7 @@ from .deployment import Deployment
 from .digest.passes import DIGEST_VERSION, ClassDigests
 from .digest.state_walk import StateWalk
 from .dispatch import Dispatcher
-from .erasure import history_calls
+from .erasure import erasure_plan
 from .queries import answer_query
 from .watch_index import Watched
 
@@ -194,9 +195,9 @@ class Machine(Store, Digests, Quota, ShareOwner):
     def query(self, data: bytes, ended: Ended = None, frozen: Any = None) -> bytes:
         return answer_query(self, frozen or self, data, ended)
 
-    def history_calls(self) -> list[bytes]:
-        """Returns the encoded calls that clear the history of the kit's parts."""
-        return list(history_calls(self.interface, self.state))
+    def erasure_plan(self, retired: list[str]) -> ErasurePlan:
+        """Returns the calls that clear the history of the kit's parts, and what an erasure keeps."""
+        return erasure_plan(self.interface, self.state, retired)
 
     def use_plan(self, plan: NodePlan) -> None:
         self.work = WorkShare(plan.memory)

@@ -2,6 +2,9 @@
 
 Such a part has a method `__raftify_history__()`, which yields the commands that clear it. Each base class may have its
 own, because an application's class may combine several of the kit's.
+
+A part with queues has a method `__raftify_jobs__()`, which counts the unfinished jobs and the dead letters. They can hold
+copies of deleted data, and an erasure keeps them.
 """
 
 from collections.abc import Iterator
@@ -9,6 +12,7 @@ from typing import Any
 
 from msgspec import msgpack
 
+from .._classes.definition.erasure_plan import ErasurePlan
 from .._classes.definition.interface import Interface
 from .._classes.definition.layout import Part
 from .._classes.definition.replicated import Replicated
@@ -17,7 +21,20 @@ from .._errors import Refused
 from .._formats import HISTORY_ERASURE_FORMAT
 
 
-def history_calls(interface: Interface, state: Replicated) -> Iterator[bytes]:
+def erasure_plan(interface: Interface, state: Replicated, retired: list[str]) -> ErasurePlan:
+    plan = ErasurePlan(list(_history_calls(interface, state)), retired)
+    for parts, cls, _ in interface.owners():
+        if not hasattr(cls, "__raftify_jobs__"):
+            continue
+        for _, owner in owners(state, parts):
+            if owner is not None:
+                unfinished, dead = cls.__raftify_jobs__(owner)
+                plan.unfinished_jobs += unfinished
+                plan.dead_letters += dead
+    return plan
+
+
+def _history_calls(interface: Interface, state: Replicated) -> Iterator[bytes]:
     """Yields the encoded calls that clear every history in the state."""
     for parts, cls, _ in interface.owners():
         hooks = [vars(base)["__raftify_history__"] for base in cls.__mro__ if "__raftify_history__" in vars(base)]

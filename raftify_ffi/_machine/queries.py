@@ -19,7 +19,7 @@ from .._classes.definition.description import (
     queries_of,
     query_at,
 )
-from .._classes.definition.erasure_plan import ERASURE_QUERY, ErasurePlan
+from .._classes.definition.erasure_plan import ERASURE_QUERY
 from .._classes.definition.interface import LIBRARY, Interface
 from .._classes.definition.methods import Query
 from .._classes.definition.part_paths import PartMethod
@@ -119,7 +119,7 @@ def answer_query(
         raise Refused(f"{interface.name} has no state yet; retry the query", code="raftify.no_state")
     if asked.cls == LIBRARY:
         if asked.name == ERASURE_QUERY:
-            return _encode(ErasurePlan(machine.history_calls(), source.admin_source().retired))
+            return _encode(machine.erasure_plan(source.admin_source().retired))
         if asked.name != "interface":
             raise wrong_call(f"the library has no query {asked.name!r}; available queries: {ERASURE_QUERY}, interface")
         return _encode(_description(machine, bytes(asked.path)))

@@ -4,6 +4,7 @@ from typing import Protocol
 
 from .._capacity.admission import WorkShare
 from .._capacity.limits import Limits
+from .._classes.definition.erasure_plan import ErasurePlan
 from .._classes.definition.interface import Interface
 from .._classes.definition.part_paths import PartMethod, Recent, ResolvedPath
 from .._classes.definition.replicated import Replicated
@@ -47,7 +48,7 @@ class MachineView(Protocol):
 
     def admin_source(self) -> Source: ...
 
-    def history_calls(self) -> list[bytes]: ...
+    def erasure_plan(self, retired: list[str]) -> ErasurePlan: ...
 
 
 class QuerySource(Protocol):

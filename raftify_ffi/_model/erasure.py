@@ -36,3 +36,7 @@ class ErasureResult:
     saved_states: Mapping[int, tuple[str, ...]] = field(default_factory=dict)
     #: Whether the store keeps files of its own, as `SqliteStore` does. An erasure does not change them.
     has_store_files: bool = False
+    #: The number of jobs that were waiting, delayed or taken when the erasure began. It does not change their values.
+    unfinished_jobs: int = 0
+    #: The number of jobs that had used all their attempts. Their values and errors stay until you remove them.
+    dead_letters: int = 0

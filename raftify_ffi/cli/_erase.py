@@ -64,6 +64,10 @@ def erase(addr: str, delete_saved_states: bool, skip_archiver: bool, timeout: fl
 def _remains(result: ErasureResult) -> Iterator[str]:
     for node in result.absent:
         yield f"the files of node {node}, which is absent"
+    if result.dead_letters:
+        yield f"dead letters ({result.dead_letters}); see `queue list` and `queue dead`, delete them with `queue remove`, and erase again"
+    if result.unfinished_jobs:
+        yield f"unfinished jobs ({result.unfinished_jobs}); see `queue list` and `queue jobs`, and erase again once they are done or removed"
     if result.retired:
         yield f"the retired fields {', '.join(result.retired)}, until a migration drops them"
     for node, paths in sorted(result.saved_states.items()):
@@ -72,6 +76,7 @@ def _remains(result: ErasureResult) -> Iterator[str]:
     if result.has_store_files:
         yield "the store's own files, such as a SQL database's free pages and write-ahead log"
     yield "earlier backups, archives and exports, and the directories of removed members or from before a restore"
+    yield "your own logs, where an error can quote a value"
 
 
 COMMANDS = (erase,)

@@ -12,3 +12,6 @@ class ErasurePlan(msgspec.Struct):
     calls: list[bytes] = []
     #: The entries of the answering release's `retired=`.
     retired: list[str] = []
+    #: The number of jobs that are waiting, delayed or taken.
+    unfinished_jobs: int = 0
+    dead_letters: int = 0

@@ -588,6 +588,10 @@ class Queues(Dispatcher):
         delayed = table.records.count + len(table.taken) + len(self.jobs.items) - waiting - taken - dead
         return Totals(len(self._queue_names), len(self._timer_names), waiting, delayed, taken, dead)
 
+    def __raftify_jobs__(self) -> tuple[int, int]:
+        totals = self.queue_totals()
+        return totals.waiting + totals.delayed + totals.taken, totals.dead
+
     # ---- alarms ------------------------------------------------------------------------------------------------------
 
     def on_alarm(self, name: str) -> None:

@@ -338,6 +338,34 @@ async def test_readers_of_the_history_continue_or_learn_what_they_have_missed(ra
         assert (await anext(prompt), await anext(late)) == ("after", "after")
 
 
+async def test_jobs_that_hold_deleted_data_are_named(tmp_path, secret):
+    logs = tmp_path / "logs"
+    async with one_node(logs, Vault()) as raft:
+        await raft.call(Vault.send, secret["first"])
+        await raft.call(Vault.send, secret["second"])
+        result = await raft.erase(timeout=TIMEOUT)
+        assert (result.unfinished_jobs, result.dead_letters) == (2, 0)
+
+        async with kit.on(raft).within(TIMEOUT) as shared:
+            number = await shared.queue("jobs").put(secret["dead letter"], attempts=1)
+            await (await shared.queue("jobs").take()).fail(secret["reason"])
+            await shared.queue("later").put(secret["delayed"], delay=3600)
+            done = await cli(tmp_path, "erase", raft.addr)
+            assert "dead letters (1)" in done.stdout
+            assert "unfinished jobs (3)" in done.stdout
+            assert secret.found_in(logs) == secret.keys()
+
+            removed = await cli(tmp_path, "queue", "remove", raft.addr, "jobs", str(number))
+            assert removed.returncode == 0, removed.stderr
+            for name in ("mails", "later"):
+                await shared.queue(name).purge()
+
+        done = await cli(tmp_path, "erase", raft.addr)
+        assert done.returncode == 0, done.stderr
+        assert "queue list" not in done.stdout
+        assert not secret.found_in(logs)
+
+
 async def test_retired_fields_are_named(tmp_path, secret):
     source = "class Club(Datastore):\n    names: Table[int, str]\n"
     first = load(f"{source}    pin: str = ''\n    @command\n    def set(self, pin: str) -> None: self.pin = pin").Club
