@@ -294,8 +294,8 @@ class CsvRows:
         known = {name for name in _folded(names) if name in self._folded_names or self._is_known(name)}
         if len(known) > max(len(_folded(names)) / 2, 1):
             raise self._source.error(
-                f"this looks like a header, but it differs from the one in line {self._header_line}; import each of "
-                "the joined files by itself. If it is a row, import the file as JSON"
+                f"this looks like a header, but it differs from the one in line {self._header_line}; import the "
+                "joined files separately. If it is a row, import the file as JSON"
             )
         return False
 

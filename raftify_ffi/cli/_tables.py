@@ -501,8 +501,8 @@ def _import(addr: str, file: str, **options: Any) -> None:
     """Load FILE into a datastore. If FILE is -, read stdin.
 
     With --table, FILE is CSV with a header, a JSON array of objects, or JSON Lines. Each column belongs to the field of
-    that name, in any letter case, and the field's type says how to read it. The other fields of a new row get their
-    defaults, and those of an existing row keep their values.
+    that name, in any letter case, and the field's type says how to read it. A field without a column gets its default in
+    a new row, and keeps its value in an existing one.
 
     Without --table, FILE is the output of `table export`. Empty tables get its rows as they were, even those that break a
     constraint or `Unique`. The other fields of the class are set only if no table has rows.

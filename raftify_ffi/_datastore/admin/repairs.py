@@ -110,7 +110,7 @@ class Preview(msgspec.Struct):
     count: int = 0
     #: Whether the table lacks any of their keys.
     adds_rows: bool = False
-    #: The rows that would be stored with other bytes, for example with defaults. Those of a merge are not known yet.
+    #: The rows that would be stored with other bytes, for example with defaults. It is empty for a merge.
     completed: dict[int, bytes] = {}
     #: Identifies the check that has accepted the completed rows.
     checked_by: bytes = b""
