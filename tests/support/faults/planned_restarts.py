@@ -87,7 +87,9 @@ class Operator:
 
     def start(self, node):
         """Returns as soon as the node listens, so it may still be catching up during the next step."""
-        node.start(self.rng.choice(self.releases), settle=False)
+        # Once every member runs the last release, the cluster activates a library format that only it supports.
+        is_upgraded = all(one.program is self.releases[-1] for one in self.cluster.nodes)
+        node.start(self.releases[-1] if is_upgraded else self.rng.choice(self.releases), settle=False)
         node.status()
 
     def shuffled_nodes(self):

@@ -18,8 +18,10 @@ from raftify_ffi._checks.releases.hashing.fingerprint import fingerprint_of
 from support.compat.private_names import hash_of, versions_of
 
 try:
+    from raftify_ffi._datastore.releases.merging import as_recorded
     from raftify_ffi._datastore.state.schema import own_schema
 except ModuleNotFoundError:
+    from raftify_ffi._replicated.datastore.merging import as_recorded
     from raftify_ffi._replicated.datastore.schema import own_schema
 
 
@@ -135,7 +137,7 @@ def description(base: type, annotation: Any) -> str:
     except TypeError, RecursionError:
         return "rejected"
 
-    schema = msgspec.msgpack.encode(own_schema(cls)) if base is Datastore else b""
+    schema = msgspec.msgpack.encode(as_recorded(own_schema(cls).schema)) if base is Datastore else b""
     hashes = hash_of(versions[1]).hex(), fingerprint_of(versions).id, hashlib.sha256(schema).hexdigest()
     return f"{versions[1].commands['put'].text} {hashes}"
 
