@@ -33,8 +33,8 @@ def attach[C: Cluster](
     It adds the probes `/healthz` and `/readyz`, and turns the library's errors into responses. If the node fails or `main`
     raises, the process logs the reason and exits with status 1, so that its supervisor restarts it.
 
-    On Ctrl-C or SIGTERM, it ends the open responses of type `text/event-stream`, so that a live page does not block the
-    shutdown. The server still gets the signal.
+    On Ctrl-C or SIGTERM, it ends the `text/event-stream` responses to GET requests, so that a live page does not block
+    the shutdown. The server still gets the signal.
 
     Args:
         app: The application. Its own lifespan starts earlier, and ends later.

@@ -1,7 +1,8 @@
 """Ends server-sent event streams when the process is told to stop.
 
 A server waits for its responses before it ends the lifespan, and a stream that follows a watch never finishes. One open page
-would keep the process running until its supervisor kills it. A browser reconnects automatically.
+would keep the process running until its supervisor kills it. A browser reconnects automatically, but only for GET.
+The stream that answers a POST is left to finish, because its client would take a part for the whole answer.
 """
 
 import asyncio
@@ -35,6 +36,10 @@ class EventStreams:
 
     def middleware(self, app: ASGIApp) -> ASGIApp:
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+            if scope.get("method") != "GET":
+                await app(scope, receive, send)
+                return
+
             deadline = asyncio.timeout(None)
 
             async def send_and_track(message: Message) -> None:

@@ -33,9 +33,9 @@ def stop(request):
 
 
 class Request:
-    def __init__(self, app, path):
+    def __init__(self, app, path, method="GET"):
         self.sent = []
-        scope = {"type": "http", "method": "GET", "path": path, "query_string": b"", "headers": []}
+        scope = {"type": "http", "method": method, "path": path, "query_string": b"", "headers": []}
         self.task = asyncio.create_task(app(scope, asyncio.Future, self._send))
 
     async def _send(self, message):
@@ -61,6 +61,7 @@ def application(resume):
         yield "last"
 
     @app.get("/stream")
+    @app.post("/stream")
     async def stream():
         return fastapi.responses.StreamingResponse(chunks(), media_type="text/event-stream")
 
@@ -109,6 +110,19 @@ async def test_a_signal_ends_event_streams_and_nothing_else(stop, path):
             resume.set()
             assert await download.finish() == b"firstlast"
             assert await finished.finish() == await late.finish() == b"first"
+
+
+async def test_the_stream_that_answers_a_post_finishes_after_a_signal(stop):
+    resume = asyncio.Event()
+    app = application(resume)
+
+    async with app.router.lifespan_context(app):
+        live, answer = Request(app, "/stream"), Request(app, "/stream", "POST")
+        await until(lambda: live.body and answer.body)
+        stop()
+        await live.finish()
+        resume.set()
+        assert await answer.finish() == b"firstlast"
 
 
 async def test_the_timeout_of_an_endpoint_is_still_raised():
