@@ -134,7 +134,7 @@ class ImportCheck:
         name = batch.name
         if self._cluster.summary(self._cluster.fields[name]).rows and not self._mode.replaces:
             raise CliError(
-                f"{name} is not empty, so nothing was imported; pass --overwrite to replace the rows that have the same "
+                f"{name} is not empty, so nothing was imported; pass --overwrite to update the rows that have the same "
                 "keys, or --resume LINE to continue a failed import",
                 ExitCode.REJECTED,
             )
@@ -227,12 +227,16 @@ class ImportCheck:
         if not (self._adds_rows and _is_ahead(in_file, current)):
             return
 
-        word = as_word(in_file)
+        if _is_ahead(current, in_file):  # the file's value would lower another counter
+            step = f"`raftify_cli table set ADDR {name} VALUE` with the higher of each number"
+        else:
+            word = as_word(in_file)
+            step = f"`raftify_cli table set ADDR {name} {word if len(word) <= _MAX_WORD else 'VALUE'}`"
+
         raise self._source.error(
             f"the datastore has rows, so {name} would keep its value {quoted(current)}, although the file has "
             f"{quoted(in_file)}. If it counts keys, a command would then overwrite an imported row; first run "
-            f"`raftify_cli table set ADDR {name} {word if len(word) <= _MAX_WORD else 'VALUE'}`, or pass --ignore "
-            f"{name} to keep it",
+            f"{step}, or pass --ignore {name} to keep it",
             number,
             ExitCode.REJECTED,
         )

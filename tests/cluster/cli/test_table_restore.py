@@ -226,6 +226,31 @@ async def test_an_import_adds_no_rows_that_are_ahead_of_a_counter(tmp_path):
         assert (done.stdout, other.store.last_number) == ("imported 2 rows into tickets\n", 1)
 
 
+COUNTERS = """
+class Shop(Datastore):
+    orders: Table[int, str]
+    last: tuple[int, int]
+
+    def __init__(self) -> None:
+        self.last = 1, 9
+        self.orders[1] = "sample"
+"""
+
+
+async def test_an_import_does_not_advise_a_value_that_lowers_another_counter(tmp_path):
+    lines = [{"field": "last", "value": [2, 3]}, {"table": "orders", "key": 2, "value": "tea"}]
+    (tmp_path / "all.jsonl").write_text("\n".join(map(json.dumps, lines)))
+
+    async with one_node(tmp_path / "logs", load(COUNTERS).Shop()) as raft:
+        message = failure(await table(tmp_path, "import", raft.addr, "all.jsonl", "--overwrite"), ExitCode.REJECTED)
+        assert "`raftify_cli table set ADDR last VALUE` with the higher of each number" in message
+
+        await table(tmp_path, "set", raft.addr, "last", "[2, 9]")
+        done = await table(tmp_path, "import", raft.addr, "all.jsonl", "--overwrite")
+        assert done.returncode == 0, done.stderr
+        assert await raft.read(lambda state: (list(state.orders), state.last)) == ([1, 2], (2, 9))
+
+
 async def test_an_alarm_fires_after_its_row_has_been_imported(tmp_path, strict):
     row = {"table": "orders", "key": ["ann", 1], "value": {"code": "a", "count": 1}}
     lines = f"{json.dumps({'alarm': 'ann', 'seconds': 0})}\n{json.dumps(row)}"
