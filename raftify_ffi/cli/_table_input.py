@@ -49,7 +49,8 @@ class Input:
         self.pieces = chain(start, self.pieces)
 
         first = "".join(start).lstrip(_PADDING)
-        self.is_csv = bool(first) and (name.lower().endswith((".csv", ".tsv")) or first[0] not in "{[")
+        is_json = first.startswith(("{", "[")) or name.lower().endswith((".json", ".jsonl"))
+        self.is_csv = bool(first) and (name.lower().endswith((".csv", ".tsv")) or not is_json)
         if "\0" in first.partition("\n")[0][:4]:
             raise self._encoding_error(len(start))
 

@@ -204,6 +204,14 @@ async def test_a_mistake_or_an_ambiguity_is_named_before_anything_is_written(clu
     assert await rows(club, "members") == {}
 
 
+@pytest.mark.parametrize("name", ["members.json", "members.JSONL"])
+async def test_a_json_file_that_begins_with_a_comment_is_not_read_as_csv(club, tmp_path, name):
+    (tmp_path / name).write_text(f"// exported today\n{json.dumps(OBJECTS[0])}\n")
+
+    done = await table(tmp_path, "import", club.addr, name, "--table", "members", "--key", "id")
+    assert "invalid JSON in line 1, character 1" in failure(done, ExitCode.USAGE)
+
+
 async def test_the_forms_of_psql_are_read(club, load):
     text = (
         "key,note,at,tags,grid,data,took,daily,id,extra,ratio\n"
