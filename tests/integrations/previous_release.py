@@ -59,6 +59,8 @@ CORRECTIONS = {
     "nodes.append((raft, raft.run()))\n        async with": (
         "nodes.append((raft, raft.run()))\n    for node_id, addr in peers.items():\n        async with"
     ),
+    # After a rename, a node advises a marker. The test continues with the page's migration.
+    '"def upgrade(" in refused.stderr': '"StoredAs(" in refused.stderr',
     # Private names may change.
     "from raftify_ffi._replicated.machine.machine import Machine": (
         "from raftify_ffi._deterministic.machine import DeterministicMachine as Machine"
