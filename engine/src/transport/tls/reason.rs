@@ -76,8 +76,8 @@ fn with_secret(error: &io::Error, side: Side, name: &str) -> Option<String> {
     Some(match (inner.downcast_ref::<Error>()?, side) {
         (Error::InvalidCertificate(_) | Error::NoCertificatesPresented | Error::AlertReceived(_), _) => mismatch(),
         (Error::InvalidMessage(_), Side::Dialled) => format!(
-            "the server does not use TLS; give it the secret too, or else unset {name} or set RAFTIFY_INSECURE=1 on this \
-             side"
+            "the server does not use TLS; check that this is a node's Raft port. If so, give it the secret too, or \
+             else unset {name} or set RAFTIFY_INSECURE=1 on this side"
         ),
         (Error::InvalidMessage(_), Side::Taken) => "it does not use TLS; give it the secret or a token, or set \
                                                     RAFTIFY_INSECURE=1 on this node to accept every caller"
