@@ -1,6 +1,7 @@
 """`version set` with a migration that takes long, or that needs too much memory."""
 
 import re
+import signal
 import sys
 from functools import partial
 from pathlib import Path
@@ -70,6 +71,8 @@ def test_nodes_that_an_upgrade_exhausts_name_ways_out_that_work(tmp_path: Path, 
                 node.start(leaner(), settle=False)
             refusal = cluster[1].process.wait_for_output('accept_code="')
             cluster.kill()
+            for node in cluster.nodes:  # it may have refused to start and exited already
+                assert node.process.wait() in (1, -signal.SIGKILL)
             program = leaner(accept_code=re.findall(r'accept_code="(\w+)"', refusal)[0])
 
         for node in cluster.nodes:
