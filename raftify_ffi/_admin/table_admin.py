@@ -163,13 +163,12 @@ class TableAdmin:
         restores: bool = False,
         merges: bool = False,
         sharing: Iterable[bytes] = (),
-        checked_by: bytes = b"",
     ) -> int:
         """Stores the first of these keys and rows in one short command, and returns their number, which is at least 1.
 
         It stops before a row that is rejected, unless that is the first. So a `Refused` always concerns the first row.
         """
-        call = UpsertRows(table, _first_rows(rows), replaces, restores, merges, frozenset(sharing), checked_by)
+        call = UpsertRows(table, _first_rows(rows), replaces, restores, merges, frozenset(sharing))
         return msgpack.decode(await self._propose(call), type=int)
 
     async def preview(

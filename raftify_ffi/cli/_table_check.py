@@ -31,7 +31,7 @@ from ._table_spool import Batch, Conflict, Spool
 _ROW_ERRORS: Final = (Refused, ProposalTooLarge)
 #: A batch may take several calls, which advance only between the reading of two batches.
 _BATCHES_IN_FLIGHT: Final = 4
-#: A message spells out no longer argument of a command.
+#: A suggested command has the placeholder `VALUE` instead of a value with more characters.
 _MAX_WORD: Final = 200
 
 
@@ -151,7 +151,7 @@ class ImportCheck:
     def _keep(self, batch: Batch, preview: Preview) -> None:
         for position, data in preview.completed.items():
             batch.rows[position] = batch.rows[position][0], data
-        self._spool.add_rows(batch._replace(checked_by=preview.checked_by))
+        self._spool.add_rows(batch)
         self._spool.add_claims(batch, preview.claims)
 
         self.rows[batch.name] += preview.count

@@ -130,7 +130,6 @@ class _Upload:
             replaces=self._mode.replaces,
             restores=self._check.restores(batch.name),
             merges=batch.merges,
-            checked_by=batch.checked_by,
         )
         while batch.rows:
             self._sending = batch.numbers[0]

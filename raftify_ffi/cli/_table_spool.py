@@ -40,8 +40,6 @@ class Batch(NamedTuple):
     rows: list[tuple[bytes, bytes]]
     #: Whether a stored row keeps the fields that its new row lacks.
     merges: bool = False
-    #: As in `Preview`.
-    checked_by: bytes = b""
 
     def first(self, count: int) -> Batch:
         return self._replace(numbers=self.numbers[:count], rows=self.rows[:count])

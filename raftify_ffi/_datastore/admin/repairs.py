@@ -60,8 +60,6 @@ class UpsertRows(_Write, tag="upsert"):
     merges: bool = False
     #: The keys of the rows that may have the unique value of another row.
     sharing: frozenset[bytes] = frozenset()
-    #: From the `Preview` of these rows, once they are completed. The same check does not run again for a new row.
-    checked_by: bytes = b""
 
 
 class SetField(_Write, tag="set_field"):
@@ -112,8 +110,6 @@ class Preview(msgspec.Struct):
     adds_rows: bool = False
     #: The rows that would be stored with other bytes, for example with defaults. It is empty for a merge.
     completed: dict[int, bytes] = {}
-    #: Identifies the check that has accepted the completed rows.
-    checked_by: bytes = b""
     #: Why a restored row breaks a constraint.
     violations: dict[int, str] = {}
     claims: list[Claim] = []

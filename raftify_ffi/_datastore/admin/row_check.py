@@ -1,7 +1,6 @@
 """`RowCheck`: fills in and checks a row from an admin, with the schema and with the leader's class."""
 
 import functools
-import os
 from typing import NamedTuple
 
 from msgspec import msgpack
@@ -28,8 +27,6 @@ class RowCheck:
     """
 
     def __init__(self, where: str, members: list[Member], declared: RowType | None) -> None:
-        #: Another leader, release or schema has another one.
-        self.id = os.urandom(16)
         self._where = where
         self._declared = declared
         self._schema = ValueCheck(where, members, None if declared is None else declared.row.stored)

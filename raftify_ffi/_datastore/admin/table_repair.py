@@ -82,7 +82,6 @@ class TableRepair:
     def upsert(self, repair: UpsertRows) -> None:
         """The caller sends the remaining rows again, and then learns why the first of them is rejected, if it still is."""
         preview, ends_at = self.preview, time.monotonic() + _MAX_UPSERT_SECONDS
-        preview.checked_by = b"" if repair.merges else self._row_check.id
         for key, row in repair.rows:
             try:
                 self._upsert_row(repair, key, row)
@@ -98,7 +97,7 @@ class TableRepair:
     def _upsert_row(self, repair: UpsertRows, key: bytes, row: bytes) -> None:
         preview, before = self.preview, self._rows.get(key)
         try:
-            checked = self._checked(key, row, before, repair.merges, repair.checked_by)
+            checked = self._checked(key, row, before, merges=repair.merges)
             after = checked.data if repair.restores else without_violation(checked)
         except InvalidValue as error:
             raise invalid_row(error) from None
@@ -121,15 +120,12 @@ class TableRepair:
         self._claim(claims, may_share=key in repair.sharing)
         self._add(key, before, after, growth)
 
-    def _checked(
-        self, key: bytes, row: bytes, before: bytes | None, merges: bool = False, checked_by: bytes = b""
-    ) -> Checked:
+    def _checked(self, key: bytes, row: bytes, before: bytes | None, *, merges: bool = False) -> Checked:
         self._key_check.check(key)
         if merges and before is not None:
             return self._row_check.overlaid(before, row)
 
-        is_checked = before is None and checked_by == self._row_check.id
-        checked = Checked(row) if is_checked else self._row_check.checked(row, before)
+        checked = self._row_check.checked(row, before)
         if before is None and self._declared is not None and (problem := self._declared.problem_of_key(key)):
             return Checked(checked.data, problem)
         return checked

@@ -218,31 +218,6 @@ async def test_a_dry_run_logs_nothing_and_predicts_the_growth(unhurried):
     assert deployment.leader.state_size() - size == pytest.approx(preview.growth, abs=1)
 
 
-@pytest.mark.parametrize(("is_same_class", "expected"), [(True, 1), (False, 2)])
-async def test_a_new_row_is_checked_again_only_by_another_class(is_same_class, expected):
-    checked = []
-
-    def new_desk():
-        @dataclass
-        class Row:
-            email: str
-            age: int
-
-            def __post_init__(self):
-                checked.append(self.email)
-
-        return desk_with(Row)
-
-    (_, admin), rows = start(new_desk()), [(key(1), user("a", age=5))]
-    preview = await admin.preview("users", rows)
-    calls_of_a_check = len(checked)
-    if not is_same_class:
-        _, admin = start(new_desk())
-
-    assert await admin.upsert("users", rows, checked_by=preview.checked_by) == 1
-    assert len(checked) == expected * calls_of_a_check > 0
-
-
 async def test_an_upsert_may_be_told_to_replace_no_row():
     _, admin = start()
     await admin.set("users", key(1), user("a"))
