@@ -17,6 +17,11 @@ lock: | $(VENV)/.pip ## maintain: lock the dependencies of the tests and the too
 	$(COMPILE) tests/integrations/applications.in $(UPGRADE) --universal --generate-hashes \
 		--output-file tests/integrations/applications.txt
 	$(COMPILE) tests/integrations/wagtail.in $(UPGRADE) --universal --generate-hashes --output-file tests/integrations/wagtail.txt
+	@: 'the images pin the tested versions'; \
+	for file in deploy/requirements.txt deploy/django/requirements.txt; do \
+		awk -F '==| ' 'NR == FNR { locked[$$1] = $$2; next } /^[a-z]/ { $$0 = $$1 "==" locked[$$1] } 1' $(LOCK) $$file >$$file.new; \
+		mv $$file.new $$file; \
+	done
 
 $(VENV)/audit/.packages: packaging/audit/requirements.txt | $(VENV)/.pip
 	@$(call create_env,$<)
