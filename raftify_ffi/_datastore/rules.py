@@ -71,8 +71,8 @@ class DatastoreRules(ClassRules):
         (value_type,) = typing.get_args(annotation) or (Any,)
         class_value = self.class_value(cls, field)
         if class_value is dataclasses.MISSING:
-            class_value = outbox(stored_name)
-        setattr(cls, field, outbox.declare(where, value_type, class_value))
+            class_value = outbox()
+        setattr(cls, field, outbox.declare(where, stored_name, value_type, class_value))
         return analyze_type_of(where, with_any_as_json(value_type))
 
     def job_types(self, cls: type[Any]) -> dict[str, list[Member]]:

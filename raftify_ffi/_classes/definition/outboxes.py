@@ -11,14 +11,14 @@ class OutboxField(ABC):
     _queue: str
 
     @abstractmethod
-    def __init__(self, queue: str) -> None: ...
+    def __init__(self, queue: str | None = None) -> None: ...
 
     @classmethod
     @abstractmethod
-    def declare(cls, where: str, value_type: Any, class_value: object) -> Self:
-        """Returns the outbox of one class. `class_value` names its queue, unless the class assigns something else.
+    def declare(cls, where: str, stored_name: str, value_type: Any, class_value: object) -> Self:
+        """Returns the outbox of one class. Its queue is `stored_name`, unless `class_value` names another.
 
-        Raises `TypeError` if either is invalid.
+        Raises `TypeError` if the type or the value is invalid.
         """
 
 

@@ -55,20 +55,20 @@ class Outbox[V = Any](OutboxField):
 
     _codec: ValueCodec[V]
 
-    def __init__(self, queue: str) -> None:
-        if not isinstance(queue, str) or not 0 < len(queue) <= MAX_NAME_CHARS:
+    def __init__(self, queue: str | None = None) -> None:
+        if queue is not None and not (isinstance(queue, str) and 0 < len(queue) <= MAX_NAME_CHARS):
             raise TypeError(
                 f"Outbox({queue!r:.100}): the queue's name must be a str of 1 to {MAX_NAME_CHARS:,} characters"
             )
-        self._queue = queue
+        self._queue = queue or ""
         self._where = ""
 
     @classmethod
-    def declare(cls, where: str, value_type: Any, class_value: object) -> Self:
+    def declare(cls, where: str, stored_name: str, value_type: Any, class_value: object) -> Self:
         if not isinstance(class_value, Outbox):
             raise TypeError(f'{where} is an Outbox, so it has no default; remove it, or write `= Outbox("name")`')
 
-        outbox = cls(class_value._queue)
+        outbox = cls(class_value._queue or stored_name)
         outbox._where = where
         try:
             outbox._codec = value_codec(where, value_type).for_outbox()

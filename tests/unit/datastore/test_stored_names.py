@@ -279,7 +279,7 @@ def test_an_alarm_handler_writes_under_the_stored_names():
 # ---- jobs, and the kit ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("queue", ["", ' = Outbox("app:jobs")'])
+@pytest.mark.parametrize("queue", ["", " = Outbox()", ' = Outbox("app:jobs")'])
 async def test_a_renamed_outbox_keeps_its_queue_and_the_fields_of_its_jobs(queue):
     source = f"{FROZEN}class Desk(Datastore):\n    <jobs|tasks: Outbox[Ticket]>{queue}\n    @command\n"
     modules = releases(f"{source}    def add(self) -> None: self.<jobs|tasks>.put({TICKET})")
@@ -288,7 +288,7 @@ async def test_a_renamed_outbox_keeps_its_queue_and_the_fields_of_its_jobs(queue
         pair.call(module.Desk.add)
 
     assert pairs[0].log == pairs[1].log
-    jobs = stored_jobs(pairs[1].follower, "app:jobs" if queue else "jobs")
+    jobs = stored_jobs(pairs[1].follower, "app:jobs" if "app" in queue else "jobs")
     assert jobs == [{"middle": 1, "title": "printer", "note": "none"}]
 
 
