@@ -36,6 +36,9 @@ _SAME_AS_BUILT_IN: Final[dict[str, object]] = {
 _DJANGO_FUNCTIONS: Final = "django.db.backends.sqlite3._functions"
 #: Patterns and values that tell `re.search` from `match` and `fullmatch`, from its flags, and from swapped arguments.
 _REGEXP_SAMPLES: Final = (("b+", "abc"), ("B", "abc"), ("^b", "a\nb"), ("a.b", "a\nb"), ("a b", "a b"), (r"\w", "é"))
+#: A column, and SQLite's `percentile` of it for several percentages.
+_PERCENTILE_COLUMN: Final = (4, None, 1, 8, 2)
+_PERCENTILES: Final = {0: 1, 25: 1.75, 50: 3, 100: 8}
 
 
 @dataclass(frozen=True)
@@ -70,6 +73,8 @@ def check_definition(runner: BlockingSession, definition: Definition, target: Ca
     """Raises `NotSupportedError` if statements would silently ignore a definition, whose name is in lower case."""
     kind, name, _ = definition
     if kind == "function" and _is_same_as_built_in(name, target):
+        return
+    if kind == "aggregate" and name == "percentile" and _interpolates(target):
         return
 
     shared = runner.in_this_process().thread.subject
@@ -119,3 +124,18 @@ def _searches(function: Callable[..., Any]) -> bool:
         return all(bool(function(*sample)) == bool(re.search(*sample)) for sample in _REGEXP_SAMPLES)
     except Exception:
         return False
+
+
+def _interpolates(aggregate_class: Callable[[], Any]) -> bool:
+    """Returns whether an aggregate answers the samples like the nodes' `percentile`. Most builds of SQLite have none, so
+    programs such as MLflow register one."""
+    try:
+        for percentage, expected in _PERCENTILES.items():
+            aggregate = aggregate_class()
+            for value in _PERCENTILE_COLUMN:
+                aggregate.step(value, percentage)
+            if aggregate.finalize() != expected:
+                return False
+    except Exception:
+        return False
+    return True

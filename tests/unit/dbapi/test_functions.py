@@ -3,6 +3,7 @@
 import math
 import re
 import sqlite3
+import statistics
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -44,6 +45,25 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dbapi.Connection]:
         yield db
 
 
+class Percentile:
+    def __init__(self):
+        self.values = []
+
+    def step(self, value, percentage):
+        self.percentage = percentage
+        if value is not None:
+            self.values.append(value)
+
+    def finalize(self):
+        between = statistics.quantiles(self.values, n=100, method="inclusive")
+        return [min(self.values), *between, max(self.values)][self.percentage]
+
+
+class NearestRank(Percentile):
+    def finalize(self):
+        return sorted(self.values)[round(self.percentage / 100 * (len(self.values) - 1))]
+
+
 @pytest.mark.parametrize(
     ("method", "arguments"),
     [
@@ -57,6 +77,8 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dbapi.Connection]:
         ("create_function", ("REGEXP", 2, lambda pattern, value: re.search(pattern, value, re.IGNORECASE))),
         ("create_function", ("regexp", 2, lambda value, pattern: re.search(pattern, value))),
         ("create_aggregate", ("Sum", 1, Count)),
+        ("create_aggregate", ("percentile", 2, Count)),
+        ("create_aggregate", ("percentile", 2, NearestRank)),
         ("create_window_function", ("rank", 0, Count)),
         ("create_collation", ("NoCase", compare)),
         ("create_collation", ("BINARY", compare)),
@@ -65,6 +87,14 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dbapi.Connection]:
 def test_replacing_a_built_in_is_rejected(db: dbapi.Connection, method: str, arguments: tuple[Any, ...]) -> None:
     with pytest.raises(sqlite3.NotSupportedError, match=f"'{arguments[0].lower()}'.*--on-connect"):
         getattr(db, method)(*arguments)
+
+
+def test_a_percentile_like_the_built_in_one_is_accepted(db: dbapi.Connection) -> None:
+    sql = "SELECT percentile(column1, 75) FROM (VALUES (10), (NULL), (30), (20), (70))"
+    with closing(sqlite3.connect(":memory:")) as plain:
+        for connection in (db, plain):
+            connection.create_aggregate("percentile", 2, Percentile)
+            assert connection.execute(sql).fetchall() == [(40,)]
 
 
 def test_the_arguments_can_be_named(db: dbapi.Connection) -> None:
