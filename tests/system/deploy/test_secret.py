@@ -137,7 +137,7 @@ def test_the_counter_needs_only_the_secret_and_a_host_without_it_gets_nothing(si
         for command in (["debug", "node", addr], ["table", "export", addr], ["call", addr, "add", "1000000"]):
             done = site.fourth.run("env", *variables, "raftify_cli", *command)
             assert done.returncode != 0, (variables, command)
-            assert done.stdout.strip() in ("", "raftify_cli: this export is incomplete")
+            assert done.stdout.strip() in ("", '"raftify_cli: this export is incomplete')
             assert "secret" in done.stderr
 
     token = f"RAFTIFY_ACCESS_TOKEN={site.read('web.token')}"
