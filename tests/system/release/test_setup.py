@@ -112,9 +112,7 @@ def project(tmp_path):
 def test_setup_uses_the_certificates_and_the_token_in_a_configuration_file(project, tmp_path):
     client_cert = tmp_path / "client.pem"
     project.authority.issue_cert("client").private_key_and_cert_chain_pem.write_to_path(client_cert)
-    project.venv.mkdir()
     with project.tls_index(ssl.CERT_REQUIRED) as addr:
-        (project.venv / ".uv-options").write_text(INDEX_URL.format(addr))  # as release 0.5.0 left it
         (tmp_path / "pip.conf").write_text(
             f"[global]\ncert = {project.ca_file}\nindex-url = https://{addr}/without-token\n"
             f"[install]\nclient-cert = {client_cert}\nindex-url = {INDEX_URL.format(addr)}\nextra-index-url =\n"
