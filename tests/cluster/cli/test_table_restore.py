@@ -159,6 +159,28 @@ async def test_old_violations_and_duplicates_are_restored_only_into_an_empty_tab
         )
 
 
+async def test_an_import_does_not_bring_back_an_old_violation_that_is_deleted_after_the_check(
+    tmp_path, monkeypatch, lax, strict
+):
+    async with one_node(tmp_path / "old", lax.Shop()) as old:
+        await old.call(lax.Shop.put, "ann", lax.Order("a", -1))
+        await table(tmp_path, "export", old.addr, "--file", "all.jsonl")
+
+    async with one_node(tmp_path / "new", strict.Shop()) as new:
+        await table(tmp_path, "import", new.addr, "all.jsonl")
+        loop = asyncio.get_running_loop()
+
+        async def delete_first(upsert):
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(new.call(strict.Shop.clear), loop))
+            return await upsert
+
+        fail_at_upsert(monkeypatch, 1, delete_first)
+        done = await table(tmp_path, "import", new.addr, "all.jsonl", "--overwrite")
+
+        assert re.search(r"line 2: .*count.*Nothing was imported", failure(done, ExitCode.REJECTED))
+        assert not new.store.orders
+
+
 async def test_an_import_into_a_datastore_with_rows_swaps_unique_values_and_keeps_the_fields(
     tmp_path, monkeypatch, strict
 ):
