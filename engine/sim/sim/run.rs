@@ -52,10 +52,16 @@ impl World {
             let Some(members) = world.settled() else { return false };
             let lives = || members.iter().filter_map(|id| world.hosts[id].life.as_ref());
             let differ = lives().any(|one| lives().any(|other| one.machine.taint != other.machine.taint));
-            world.statuses(&members).iter().all(|status| {
-                let Some(found) = status.verification.as_ref().filter(|found| found.waiting_for.is_empty()) else {
-                    return true;
-                };
+            let statuses = world.statuses(&members);
+            // Only the leader runs passes, and the others may not know of a lost member without digests.
+            let leader = statuses.iter().find(|status| status.leader_id == Some(status.node_id));
+            let checks = leader.and_then(|leader| leader.verification.as_ref());
+            if checks.is_some_and(|checks| !checks.waiting_for.is_empty()) {
+                return true;
+            }
+
+            statuses.iter().all(|status| {
+                let Some(found) = &status.verification else { return true };
                 // A member that is lost may keep an old alarm standing.
                 let all_here = status.peers.len() + 1 == members.len();
                 if differ { !found.differences.is_empty() } else { found.differences.is_empty() || !all_here }
