@@ -29,16 +29,20 @@ _SAME_AS_BUILT_IN: Final[dict[str, object]] = {
         name: getattr(math, name)
         for name in ("acos", "asin", "atan", "atan2", "cos", "sin", "tan", "degrees", "radians")
     },
-    **{name: getattr(math, name) for name in ("exp", "floor", "log2", "log10", "pow", "sqrt")},
+    **{name: getattr(math, name) for name in ("acosh", "asinh", "atanh", "cosh", "sinh", "tanh")},
+    **{name: getattr(math, name) for name in ("ceil", "exp", "floor", "log2", "log10", "pow", "sqrt", "trunc")},
+    "ceiling": math.ceil,
     "ln": math.log,
+    "mod": math.fmod,
     "power": math.pow,
 }
 _DJANGO_FUNCTIONS: Final = "django.db.backends.sqlite3._functions"
 #: Patterns and values that tell `re.search` from `match` and `fullmatch`, from its flags, and from swapped arguments.
 _REGEXP_SAMPLES: Final = (("b+", "abc"), ("B", "abc"), ("^b", "a\nb"), ("a.b", "a\nb"), ("a b", "a b"), (r"\w", "é"))
-#: A column, and SQLite's `percentile` of it for several percentages.
+#: A column, and SQLite's `percentile` of it for several percentages. The one below 1 tells it from an aggregate that
+#: also takes fractions, or that rounds.
 _PERCENTILE_COLUMN: Final = (4, None, 1, 8, 2)
-_PERCENTILES: Final = {0: 1, 25: 1.75, 50: 3, 100: 8}
+_PERCENTILES: Final = {0: 1, 1 / 7: 1 + 3 / 700, 25: 1.75, 50: 3, 100: 8}
 
 
 @dataclass(frozen=True)
@@ -74,7 +78,7 @@ def check_definition(runner: BlockingSession, definition: Definition, target: Ca
     kind, name, _ = definition
     if kind == "function" and _is_same_as_built_in(name, target):
         return
-    if kind == "aggregate" and name == "percentile" and _interpolates(target):
+    if kind == "aggregate" and name == "percentile" and _interpolates(target) and not _fills_in_null(target):
         return
 
     shared = runner.in_this_process().thread.subject
@@ -134,8 +138,18 @@ def _interpolates(aggregate_class: Callable[[], Any]) -> bool:
             aggregate = aggregate_class()
             for value in _PERCENTILE_COLUMN:
                 aggregate.step(value, percentage)
-            if aggregate.finalize() != expected:
+            if not math.isclose(aggregate.finalize(), expected):
                 return False
     except Exception:
         return False
     return True
+
+
+def _fills_in_null(aggregate_class: Callable[[], Any]) -> bool:
+    """Returns whether a percentile has a value, such as 0, for a column of only `NULL`. The nodes' has none."""
+    try:
+        aggregate = aggregate_class()
+        aggregate.step(None, 50)
+        return aggregate.finalize() is not None
+    except Exception:
+        return False

@@ -3,7 +3,6 @@
 import math
 import re
 import sqlite3
-import statistics
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -55,13 +54,38 @@ class Percentile:
             self.values.append(value)
 
     def finalize(self):
-        between = statistics.quantiles(self.values, n=100, method="inclusive")
-        return [min(self.values), *between, max(self.values)][self.percentage]
+        values = sorted(self.values)
+        position = self.fraction() * (len(values) - 1)
+        below, above = values[math.floor(position)], values[math.ceil(position)]
+        return below + (above - below) * (position % 1)
+
+    def fraction(self):
+        return self.percentage / 100
 
 
 class NearestRank(Percentile):
     def finalize(self):
-        return sorted(self.values)[round(self.percentage / 100 * (len(self.values) - 1))]
+        return sorted(self.values)[round(self.fraction() * (len(self.values) - 1))]
+
+
+class FractionOrPercentage(Percentile):
+    def fraction(self):
+        return self.percentage if self.percentage <= 1 else super().fraction()
+
+
+class Rounded(Percentile):
+    def finalize(self):
+        return round(super().finalize(), 4)
+
+
+class ZeroWithoutValues(Percentile):
+    def finalize(self):
+        return super().finalize() if self.values else 0
+
+
+class NullWithoutValues(Percentile):
+    def finalize(self):
+        return super().finalize() if self.values else None
 
 
 @pytest.mark.parametrize(
@@ -79,6 +103,9 @@ class NearestRank(Percentile):
         ("create_aggregate", ("Sum", 1, Count)),
         ("create_aggregate", ("percentile", 2, Count)),
         ("create_aggregate", ("percentile", 2, NearestRank)),
+        ("create_aggregate", ("percentile", 2, FractionOrPercentage)),
+        ("create_aggregate", ("percentile", 2, Rounded)),
+        ("create_aggregate", ("percentile", 2, ZeroWithoutValues)),
         ("create_window_function", ("rank", 0, Count)),
         ("create_collation", ("NoCase", compare)),
         ("create_collation", ("BINARY", compare)),
@@ -89,12 +116,28 @@ def test_replacing_a_built_in_is_rejected(db: dbapi.Connection, method: str, arg
         getattr(db, method)(*arguments)
 
 
-def test_a_percentile_like_the_built_in_one_is_accepted(db: dbapi.Connection) -> None:
+@pytest.mark.parametrize("aggregate_class", [Percentile, NullWithoutValues])
+def test_a_percentile_like_the_built_in_one_is_accepted(db: dbapi.Connection, aggregate_class: type) -> None:
     sql = "SELECT percentile(column1, 75) FROM (VALUES (10), (NULL), (30), (20), (70))"
     with closing(sqlite3.connect(":memory:")) as plain:
         for connection in (db, plain):
-            connection.create_aggregate("percentile", 2, Percentile)
+            connection.create_aggregate("percentile", 2, aggregate_class)
             assert connection.execute(sql).fetchall() == [(40,)]
+
+
+@pytest.mark.parametrize(
+    ("name", "function", "arguments"),
+    [
+        *((name, getattr(math, name), (-0.5,)) for name in ("ceil", "trunc", "sinh", "cosh", "tanh", "asinh", "atanh")),
+        ("acosh", math.acosh, (1.5,)),
+        ("ceiling", math.ceil, (1.5,)),
+        ("mod", math.fmod, (-7.5, 2)),
+    ],
+)
+def test_a_function_of_math_like_the_built_in_one_is_accepted(db: dbapi.Connection, name, function, arguments) -> None:
+    db.create_function(name, len(arguments), function)
+    (result,) = db.execute(f"SELECT {name}({', '.join(map(str, arguments))})").fetchone()
+    assert result == pytest.approx(function(*arguments))
 
 
 def test_the_arguments_can_be_named(db: dbapi.Connection) -> None:
