@@ -124,8 +124,11 @@ class Editor:
 @pytest.mark.parametrize("seed", range(4))
 async def test_no_value_is_lost_or_misreported(seed):
     rng = random.Random(seed)
-    kinds = ["dataclass", "model", "struct"][seed % 3], ["model", "tuple", "dataclass", "struct"][seed % 4]
-    releases = [release(number, *kinds) for number in range(len(FIELDS))]
+    row_kind = ["dataclass", "model", "struct"][seed % 3]
+    item_kind = ["model", "tuple", "dataclass", "struct"][seed % 4]
+    if (row_kind, item_kind) == ("model", "struct"):  # pydantic cannot define such a model
+        item_kind = "dataclass"
+    releases = [release(number, row_kind, item_kind) for number in range(len(FIELDS))]
     pair, node, editor = Pair(releases[NEWEST].Desk), NEWEST, Editor(rng)
     model, outcomes = {}, Counter()
 
