@@ -100,6 +100,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def call_soon_threadsafe(self, function, *args, context=None):
         return self.call_soon(function, *args, context=context)
 
+    async def cancel_everything(self) -> None:
+        """Ends all other tasks and drops the timers, so that none of them starts a task while the loop stops."""
+        while (tasks := asyncio.all_tasks() - {asyncio.current_task()}) or self._ready:
+            for task in tasks:
+                task.cancel()
+            await asyncio.sleep(0)
+        self._scheduled.clear()
+
     def after_turns(self, turns: int, function, *args) -> None:
         """Calls the function that many turns from now, which lands it between two awaits of other code."""
         if turns:

@@ -170,7 +170,4 @@ async def _tear_down(world: World) -> None:
     world.loop.set_exception_handler(lambda *_: None)
     for process in (*world.clients, *world.cluster.nodes):
         process.resume()
-    while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-        for task in tasks:
-            task.cancel()
-        await asyncio.sleep(0)
+    await world.loop.cancel_everything()
